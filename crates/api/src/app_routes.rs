@@ -3,7 +3,7 @@
 use crate::pagination::{Cell, Column, Listed};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use types::{HostName, InstanceId, Name, RouteId, manifest::RouteMode};
+use types::{HostPattern, InstanceId, Name, PathPrefix, RouteId, manifest::RouteMode};
 use utoipa::ToSchema;
 
 /// A route.
@@ -21,8 +21,11 @@ pub struct RouteRow {
     pub port: Name,
     /// How connections find it.
     pub mode: RouteMode,
-    /// For `tls`: the server name.
-    pub host: Option<HostName>,
+    /// For `http` and `tls`: the host.
+    pub host: Option<HostPattern>,
+    /// For `http`: the prefix of paths.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<PathPrefix>,
     /// For `tcp`: the port that edges listen on.
     pub listen: Option<u16>,
     /// Where it is in its life.
@@ -43,15 +46,23 @@ pub struct BackendRow {
     pub address: SocketAddr,
 }
 
+impl RouteRow {
+    /// Its mode and what it matches, as `http shop.example/api`.
+    pub fn label(&self) -> String {
+        let host = self.host.as_ref().map_or("-", HostPattern::as_str);
+        let path = self.path.as_ref().filter(|path| !path.is_root()).map_or("", PathPrefix::as_str);
+        match self.mode {
+            RouteMode::Tls => format!("tls {host}"),
+            RouteMode::Tcp => format!("tcp {}", self.listen.unwrap_or_default()),
+            RouteMode::Http => format!("http {host}{path}"),
+        }
+    }
+}
+
 impl Listed for RouteRow {
     const EMPTY: &'static str = "no routes";
     const COLUMNS: &'static [Column<Self>] = &[
-        ("Route", |route, _| match route.mode {
-            RouteMode::Tls => {
-                Cell::text(format!("tls {}", route.host.as_ref().map_or("-", HostName::as_str)))
-            }
-            RouteMode::Tcp => Cell::text(format!("tcp {}", route.listen.unwrap_or_default())),
-        }),
+        ("Route", |route, _| Cell::text(route.label())),
         ("Environment", |route, _| Cell::Environments(vec![(route.app.clone(), route.env.clone())])),
         ("Port", |route, _| Cell::text(format!("{}:{}", route.process, route.port))),
         ("State", |route, _| Cell::text(&route.state)),

@@ -100,6 +100,7 @@ impl Seed {
             port: self.name.clone(),
             mode: if self.some { RouteMode::Tls } else { RouteMode::Tcp },
             host: self.maybe("shop.example".parse().expect("valid")),
+            path: self.maybe("/api".parse().expect("valid")),
             listen: self.maybe(self.n as u16),
             state: self.text.clone(),
             backends: vec![BackendRow {

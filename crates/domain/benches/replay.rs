@@ -63,7 +63,7 @@ fn manifest(app: &Name, number: u32) -> Manifest {
     let process = Process {
         command: vec!["/bin/server".into(), "--listen".into(), "8080".into()],
         replicas: REPLICAS as u32,
-        ports: vec![Port { name: name("http"), port: 8080 }],
+        ports: vec![Port { name: name("http"), port: 8080, protocol: None }],
         env: [("RELEASE".to_owned(), number.to_string())].into(),
         ..Process::new(ByteSize::from_mib(64))
     };

@@ -80,3 +80,24 @@ pub fn decode(id: EventId, epoch: Epoch, bytes: &[u8]) -> Result<Envelope, Error
         postcard::from_bytes(body).map_err(|source| Error::Malformed { id, source })?;
     Ok(Envelope { id, epoch, at, actor, request, cause, sequence, event })
 }
+
+/// Stores a value as JSON, also where the rest has no field names, so that its type may get new fields.
+pub(crate) mod as_text {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de, de::DeserializeOwned, ser};
+
+    pub(crate) fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+        if to.is_human_readable() {
+            return value.serialize(to);
+        }
+        to.serialize_str(&serde_json::to_string(value).map_err(ser::Error::custom)?)
+    }
+
+    pub(crate) fn deserialize<'de, T: DeserializeOwned, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<T, D::Error> {
+        if from.is_human_readable() {
+            return T::deserialize(from);
+        }
+        serde_json::from_str(&String::deserialize(from)?).map_err(de::Error::custom)
+    }
+}

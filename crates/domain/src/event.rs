@@ -21,7 +21,7 @@ use std::{collections::BTreeSet, fmt, net::Ipv6Addr};
 use types::{
     AppId, ChangeId, DeployId, EnvId, Epoch, EventId, InstanceId, Name, NamespaceId, NodeId, OrgId, PersonId,
     ReleaseId, RequestId, RouteId, Timestamp, TokenId, WebhookId,
-    manifest::{Manifest, ProxyProtocol},
+    manifest::{HttpOptions, Manifest, ProxyProtocol},
     plan::{Capacity, Change, NodeRole, PinnedImage, RouteMatch},
 };
 
@@ -300,13 +300,19 @@ pub enum Event {
         release: ReleaseId,
         env: EnvId,
         number: u32,
-        #[serde(with = "crate::deploys::releases::as_text")]
+        #[serde(with = "crate::codec::as_text")]
         manifest: Box<Manifest>,
         image: PinnedImage,
         content: [u8; 32],
     },
     /// An event of a registry login. Since format 2.
     Registry(RegistryEvent),
+    /// An HTTP route got other limits or options. Since format 4.
+    RouteConfigured {
+        route: RouteId,
+        #[serde(with = "crate::codec::as_text")]
+        http: HttpOptions,
+    },
 }
 
 impl Event {
@@ -356,6 +362,7 @@ impl Event {
             Self::RouteValidated { route } => ("route.validated", Subject::Route(*route)),
             Self::RouteActivated { route } => ("route.activated", Subject::Route(*route)),
             Self::RouteUpdating { route, .. } => ("route.updating", Subject::Route(*route)),
+            Self::RouteConfigured { route, .. } => ("route.configured", Subject::Route(*route)),
             Self::RouteRemoved { route } => ("route.removed", Subject::Route(*route)),
             Self::NodeEnrolled { node, .. } => ("node.enrolled", Subject::Node(*node)),
             Self::NodeActivated { node } => ("node.activated", Subject::Node(*node)),

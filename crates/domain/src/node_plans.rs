@@ -9,10 +9,10 @@ use types::{
     Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId,
     history::Held,
     limits,
-    manifest::{self, EnvLabel, Manifest, Process, ProxyProtocol, RouteMode},
+    manifest::{self, EnvLabel, HttpVersion, Manifest, Process, ProxyProtocol, RouteMode},
     plan::{
         Backend, Defaults, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, PinnedImage,
-        RouteMatch, RoutedPort,
+        RoutedPort,
     },
 };
 
@@ -134,10 +134,21 @@ fn routed(manifest: &Manifest, process: &Name) -> BTreeMap<Name, RoutedPort> {
     let mut ports = BTreeMap::<Name, RoutedPort>::new();
     for route in manifest.routes.iter().filter(|route| route.process == *process) {
         let port = ports.entry(route.port.clone()).or_default();
-        port.host = port.host.take().or_else(|| route.host.clone());
+        match (route.mode, &route.host) {
+            (Some(RouteMode::Http), Some(host)) => {
+                let version = version_of(manifest, process, &route.port);
+                port.http.get_or_insert((host.clone(), version));
+            }
+            (_, host) => port.host = port.host.take().or_else(|| host.as_ref()?.exact()),
+        }
         port.proxy_protocol = route.proxy_protocol;
     }
     ports
+}
+
+/// The version of HTTP that edges speak to a port.
+fn version_of(manifest: &Manifest, process: &Name, port: &Name) -> HttpVersion {
+    manifest.processes.get(process).and_then(|process| process.port(port)?.protocol).unwrap_or_default()
 }
 
 /// Whether anything that is placed on a node names a namespace of configuration: a node reads no other.
@@ -158,28 +169,17 @@ pub fn name(state: &State, identity: &str, generation: Generation) -> Held {
     Held { cluster: identity.to_owned(), epoch: state.epoch_of(event), event, generation }
 }
 
-/// What an edge listens for on behalf of a declared route; `None` for one that lacks what its mode needs.
-pub(crate) fn key_of(route: &manifest::Route) -> Option<RouteMatch> {
-    match route.mode {
-        RouteMode::Tls => route.host.clone().map(|host| RouteMatch::Tls { host }),
-        RouteMode::Tcp => route.listen.map(|listen| RouteMatch::Tcp { listen }),
-    }
-}
-
 /// How instances of one release are spoken to through a route.
 #[derive(Clone, Copy)]
 struct Speech {
     port: u16,
     proxy_protocol: ProxyProtocol,
+    version: HttpVersion,
 }
 
 /// What a release declares of a route that leads to this process.
 fn declared<'a>(release: &'a Release, process: &Name, route: &Route) -> Option<&'a manifest::Route> {
-    let same = |declared: &manifest::Route| match (declared.mode, &route.matches) {
-        (RouteMode::Tls, RouteMatch::Tls { host }) => declared.host.as_ref() == Some(host),
-        (RouteMode::Tcp, RouteMatch::Tcp { listen }) => declared.listen == Some(*listen),
-        _ => false,
-    };
+    let same = |declared: &manifest::Route| declared.key().as_ref() == Some(&route.matches);
     release.manifest.routes.iter().find(|declared| declared.process == *process && same(declared))
 }
 
@@ -187,13 +187,23 @@ fn declared<'a>(release: &'a Release, process: &Name, route: &Route) -> Option<&
 ///
 /// An instance is spoken to as its own release declared it: the route takes a new port name or
 /// protocol at cutover only, and until then instances of both releases answer through it. A release
-/// that does not lead this route to this process is taken to listen as the route says now.
+/// that does not lead this route to this process is taken to listen as the route says now, unless
+/// it has TLS on that port where the route needs plain HTTP, or the reverse.
 fn speech(release: &Release, process: &Name, route: &Route) -> Option<Speech> {
-    let (name, proxy_protocol) = declared(release, process, route)
-        .map_or((&route.port, route.proxy_protocol), |own| (&own.port, own.proxy_protocol));
-    let ports = &release.manifest.processes.get(process)?.ports;
-    let port = ports.iter().find(|port| port.name == *name)?.port;
-    Some(Speech { port, proxy_protocol })
+    let (manifest, own) = (&release.manifest, declared(release, process, route));
+    let is_opposite = |other: &manifest::Route| {
+        let modes = [other.mode, Some(route.matches.mode())];
+        (&other.process, &other.port) == (process, &route.port)
+            && modes.contains(&Some(RouteMode::Http))
+            && modes.contains(&Some(RouteMode::Tls))
+    };
+    if own.is_none() && manifest.routes.iter().any(is_opposite) {
+        return None;
+    }
+    let (name, proxy_protocol) =
+        own.map_or((&route.port, route.proxy_protocol), |own| (&own.port, own.proxy_protocol));
+    let port = manifest.processes.get(process)?.port(name)?.port;
+    Some(Speech { port, proxy_protocol, version: version_of(manifest, process, name) })
 }
 
 /// The routes that lead to instances of this process and release, as far as the serving release or the one
@@ -221,7 +231,7 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
         return edge_plan(state, identity);
     }
     let Held { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
-    EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes: BTreeMap::new() }
+    EdgePlan { cluster, epoch, generation, adoption: state.adoption(), ..EdgePlan::default() }
 }
 
 /// What every edge is to route, by the log of this identity.
@@ -243,15 +253,27 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
                 let address = SocketAddr::from((instance.address, speech.port));
                 let proxy_protocol =
                     (speech.proxy_protocol != route.proxy_protocol).then_some(speech.proxy_protocol);
-                Some(Backend { instance: instance_id, env: instance.env, address, proxy_protocol })
+                Some(Backend {
+                    instance: instance_id,
+                    env: instance.env,
+                    address,
+                    proxy_protocol,
+                    version: speech.version,
+                })
             })
             .collect();
         let matches = route.matches.clone();
         routes.insert(
             *id,
-            EdgeRoute { env: route.env, matches, proxy_protocol: route.proxy_protocol, backends },
+            EdgeRoute {
+                env: route.env,
+                matches,
+                proxy_protocol: route.proxy_protocol,
+                backends,
+                http: route.http,
+            },
         );
     }
     let Held { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
-    EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes }
+    EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes, ..EdgePlan::default() }
 }

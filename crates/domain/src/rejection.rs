@@ -1,7 +1,7 @@
 //! Rejections: a rule forbids a command. Nothing has happened then.
 
 use crate::{config::ConfigRefusal, routes::ports::PortRefusal, secrets::SecretRefusal};
-use types::{HostName, Name, RequestId, manifest::Unsound};
+use types::{Name, RequestId, manifest::Unsound};
 
 /// The rule that forbids a command, with what the caller needs to go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -12,7 +12,7 @@ pub enum Rejection {
     #[error("{0}")]
     Manifest(#[from] Unsound),
     #[error("{route} already belongs to another environment")]
-    RouteTaken { route: String, host: Option<HostName> },
+    RouteTaken { route: String },
     #[error("the name {name} is taken by another {what}")]
     NameTaken { what: &'static str, name: Name },
     #[error("this environment has no process {process}; it has {known}")]
@@ -57,6 +57,8 @@ pub enum Rejection {
     Begun,
     #[error("some server of this cluster is too old for this; upgrade every server, then try again")]
     NotUpgraded,
+    #[error("the edge of node {node} is too old for HTTP routes; upgrade every edge, then try again")]
+    EdgeNotUpgraded { node: Name },
     #[error("it has changed since it was explained: {what}")]
     Moved { what: String },
     #[error("{what} is not empty: deleting it needs a confirmation")]
@@ -84,6 +86,7 @@ impl Rejection {
             | Self::NoRoomBeside { .. }
             | Self::LastOwner
             | Self::Begun
+            | Self::EdgeNotUpgraded { .. }
             | Self::NotUpgraded => "conflict",
             Self::Voided(_) => "request_voided",
             Self::RequestReused(_) => "request_id_reused",

@@ -13,7 +13,6 @@ use std::{
 };
 use types::{
     EnvId, RouteId, limits,
-    manifest::ProxyProtocol,
     plan::{Backend, EdgeRoute, RouteMatch},
 };
 
@@ -21,11 +20,11 @@ const ENV: EnvId = EnvId::from_u128(1);
 
 fn backend(number: u64) -> Backend {
     let address = SocketAddr::new([127, 0, 0, 1].into(), 1 + (number % 60_000) as u16);
-    Backend { instance: InstanceId::from_u128(number.into()), env: ENV, address, proxy_protocol: None }
+    Backend::new(InstanceId::from_u128(number.into()), ENV, address)
 }
 
 fn route(listen: u16, backends: Vec<Backend>) -> EdgeRoute {
-    EdgeRoute { env: ENV, matches: RouteMatch::Tcp { listen }, proxy_protocol: ProxyProtocol::Off, backends }
+    EdgeRoute::new(ENV, RouteMatch::Tcp { listen }, backends)
 }
 
 fn plan(generation: u64, routes: Vec<EdgeRoute>) -> EdgePlan {
@@ -33,8 +32,8 @@ fn plan(generation: u64, routes: Vec<EdgeRoute>) -> EdgePlan {
         cluster: "here".into(),
         epoch: types::Epoch::new(1),
         generation: Generation::new(generation),
-        adoption: None,
         routes: (1..).map(RouteId::from_u128).zip(routes).collect(),
+        ..EdgePlan::default()
     }
 }
 

@@ -37,6 +37,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The address for TLS connections; `None` for an edge with TCP routes only.
     pub listen_tls: Option<SocketAddr>,
+    /// The address for plain HTTP, bound while there is an HTTP route; `None` to serve HTTPS only.
+    pub listen_http: Option<SocketAddr>,
     /// The address on which the ports of TCP routes are opened.
     pub listen_tcp_address: IpAddr,
     /// The address of the metrics; `None` to serve none.
@@ -63,6 +65,7 @@ impl Config {
         Self {
             data_dir: data_dir.into(),
             listen_tls: Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 443)),
+            listen_http: Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 80)),
             listen_tcp_address: Ipv6Addr::UNSPECIFIED.into(),
             metrics: Some(SocketAddr::new(IpAddr::from([127, 0, 0, 1]), 7072)),
             servers: BTreeSet::new(),

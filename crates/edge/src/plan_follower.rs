@@ -268,7 +268,11 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         running: Vec::new(),
         notes: BTreeMap::new(),
         draining: shared.active.draining(),
-        ports: Listening { own: shared.ports.own.clone(), others: others.clone() },
+        ports: Listening {
+            own: shared.ports.own.clone(),
+            others: others.clone(),
+            http: Some(Default::default()),
+        },
         images: None,
     }
 }

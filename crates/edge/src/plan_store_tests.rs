@@ -3,7 +3,6 @@ use rt::{Fault, SimDisk, SimRandom};
 use std::collections::BTreeMap;
 use types::{
     EnvId, InstanceId, RouteId,
-    manifest::ProxyProtocol,
     plan::{Backend, EdgeRoute, RouteMatch},
 };
 
@@ -12,24 +11,17 @@ const DIR: &str = "/edge";
 /// A plan whose content depends on its generation, large enough for torn writes.
 fn plan(generation: u64) -> EdgePlan {
     let env = EnvId::from_u128(generation.into());
-    let backend = |number: u128| Backend {
-        instance: InstanceId::from_u128(u128::from(generation) << 8 | number),
-        env,
-        address: "[fd00::1]:8080".parse().expect("an address"),
-        proxy_protocol: None,
-    };
-    let route = EdgeRoute {
-        env,
-        matches: RouteMatch::Tls { host: "shop.example".parse().expect("a host name") },
-        proxy_protocol: ProxyProtocol::Off,
-        backends: (0..20).map(backend).collect(),
-    };
+    let address = "[fd00::1]:8080".parse().expect("an address");
+    let backend =
+        |number| Backend::new(InstanceId::from_u128(u128::from(generation) << 8 | number), env, address);
+    let matches = RouteMatch::Tls { host: "shop.example".parse().expect("a host name") };
+    let route = EdgeRoute::new(env, matches, (0..20).map(backend).collect());
     EdgePlan {
         cluster: "here".into(),
         epoch: types::Epoch::new(1),
         generation: Generation::new(generation),
-        adoption: None,
         routes: BTreeMap::from([(RouteId::from_u128(1), route)]),
+        ..EdgePlan::default()
     }
 }
 

@@ -106,11 +106,11 @@ impl fmt::Display for LeftOut {
                 "{} of {} may not serve {route}, which belongs to {owner}",
                 backend.instance, backend.env
             ),
-            Self::Duplicate { route, matches: RouteMatch::Tls { host } } => {
-                write!(f, "{route} claims the name {host}, which belongs to another route")
-            }
             Self::Duplicate { route, matches: RouteMatch::Tcp { listen } } => {
                 write!(f, "{route} claims the port {listen}, which belongs to another route")
+            }
+            Self::Duplicate { route, matches } => {
+                write!(f, "{route} claims the name {matches}, which belongs to another route")
             }
             Self::Reserved { route, listen } => {
                 write!(f, "{route} claims the port {listen}, which Holdfast itself uses")
@@ -152,6 +152,7 @@ impl Table {
             let taken = match &route.matches {
                 RouteMatch::Tls { host } => table.tls.contains_key(host),
                 RouteMatch::Tcp { listen } => table.tcp.contains_key(listen),
+                RouteMatch::Http { .. } => false,
             };
             if taken {
                 table.left_out.push(LeftOut::Duplicate { route: *id, matches: route.matches.clone() });
@@ -173,6 +174,7 @@ impl Table {
             match &route.matches {
                 RouteMatch::Tls { host } => drop(table.tls.insert(host.clone(), built)),
                 RouteMatch::Tcp { listen } => drop(table.tcp.insert(*listen, built)),
+                RouteMatch::Http { .. } => {}
             }
         }
         table

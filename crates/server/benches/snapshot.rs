@@ -51,7 +51,7 @@ fn manifest() -> Manifest {
     let process = Process {
         command: vec!["/bin/server".into()],
         replicas: 1,
-        ports: vec![Port { name: name("http"), port: 8080 }],
+        ports: vec![Port { name: name("http"), port: 8080, protocol: None }],
         ..Process::new(ByteSize::from_mib(64))
     };
     Manifest {

@@ -15,6 +15,7 @@ pub mod plan;
 mod port;
 pub mod proxy_header;
 pub mod registry;
+mod route;
 pub mod secret_file;
 mod signal;
 mod size;
@@ -29,6 +30,7 @@ pub use id::{
 };
 pub use name::{Digest, HostName, Name, ParseError, SecretKey};
 pub use port::PortRange;
+pub use route::{HostPattern, PathPrefix};
 pub use signal::StopSignal;
 pub use size::{ByteSize, MilliCpu};
 pub use stages::{RolloutStage, Stages};

@@ -1,8 +1,10 @@
 //! All limits. Hitting one gives a clear error, never a hang or a crash.
 
 mod host;
+mod http;
 
 pub use host::*;
+pub use http::*;
 
 use crate::{ByteSize, DurationMs, Generation, PortRange};
 
@@ -39,7 +41,7 @@ pub const ELECTION_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The largest body of an HTTP request.
 pub const REQUEST_BODY: ByteSize = ByteSize::from_mib(2);
 /// The newest format of events that this release reads. Events of a format are written once every member reads it.
-pub const EVENT_FORMAT: u32 = 3;
+pub const EVENT_FORMAT: u32 = 4;
 /// Commands that may wait for the sequencer; one more is answered *unavailable*.
 pub const COMMAND_QUEUE: usize = 4096;
 /// Commands decided into one batch of the log.

@@ -5,14 +5,16 @@
 
 mod check;
 pub mod first;
+mod route;
 mod words;
 
 pub use check::Unsound;
+pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
 pub(crate) use words::as_text;
 pub use words::{EnvLabel, StatusCodes};
 
-use crate::{ByteSize, DurationMs, HostName, MilliCpu, Name, NamespacePath, SecretKey, StopSignal, limits};
-use serde::{Deserialize, Serialize};
+use crate::{ByteSize, DurationMs, MilliCpu, Name, NamespacePath, SecretKey, StopSignal, limits};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The only schema number so far.
@@ -21,7 +23,7 @@ pub const SCHEMA: u32 = 1;
 /// A whole manifest. Ordered maps only: equal manifests have equal bytes, so releases are
 /// addressed by their content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, remote = "Self")]
 pub struct Manifest {
     /// Which shape of manifest this is; [`SCHEMA`].
     pub schema: u32,
@@ -51,8 +53,26 @@ pub struct Manifest {
     pub network: Network,
 }
 
+impl Serialize for Manifest {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Manifest {
+    /// Fills in the modes of routes, so that a stored release keeps its modes if a default changes.
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let mut manifest = Self::deserialize(from)?;
+        for place in 0..manifest.routes.len() {
+            let default = manifest.default_mode(&manifest.routes[place]);
+            manifest.routes[place].mode.get_or_insert(default);
+        }
+        Ok(manifest)
+    }
+}
+
 /// What is left out where it says nothing, so that a reader of an earlier release understands the rest.
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -162,6 +182,20 @@ impl Process {
             pids_limit: limits::INSTANCE_PIDS,
         }
     }
+
+    /// The port with this name.
+    pub fn port(&self, name: &Name) -> Option<&Port> {
+        self.ports.iter().find(|port| port.name == *name)
+    }
+
+    /// Whether a port says that it speaks HTTP, or is checked by plain HTTP.
+    pub fn speaks_http(&self, port: &Name) -> bool {
+        let is_plain_http = |health: &Health| {
+            (health.kind, health.scheme, health.port.as_ref()) == (HealthKind::Http, Scheme::Http, Some(port))
+        };
+        self.port(port).is_some_and(|port| port.protocol.is_some())
+            || self.health.as_ref().is_some_and(is_plain_http)
+    }
 }
 
 /// A named port.
@@ -172,6 +206,21 @@ pub struct Port {
     pub name: Name,
     /// Where the process listens.
     pub port: u16,
+    /// What it speaks, if that is HTTP. Routes to such a port are `http` routes by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<HttpVersion>,
+}
+
+/// How an edge speaks HTTP to a port. Both are without TLS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum HttpVersion {
+    /// HTTP/1.1.
+    #[default]
+    #[serde(rename = "http")]
+    Http1,
+    /// HTTP/2, which gRPC needs.
+    #[serde(rename = "h2c", alias = "grpc")]
+    Http2,
 }
 
 /// A readiness probe.
@@ -267,52 +316,6 @@ pub enum Scheme {
     Http,
     /// Over TLS.
     Https,
-}
-
-/// A route to a process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Route {
-    /// The name clients ask for; needed for `tls`.
-    #[serde(default)]
-    pub host: Option<HostName>,
-    /// The process that answers.
-    pub process: Name,
-    /// The process's port.
-    pub port: Name,
-    /// How connections find the route.
-    #[serde(default)]
-    pub mode: RouteMode,
-    /// For `tcp`: the port that edges listen on.
-    #[serde(default)]
-    pub listen: Option<u16>,
-    /// Whether backends are told the client's address.
-    #[serde(default)]
-    pub proxy_protocol: ProxyProtocol,
-}
-
-/// How connections find a route.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum RouteMode {
-    /// By server name, passed through.
-    #[default]
-    Tls,
-    /// By a port of its own.
-    Tcp,
-}
-
-/// Whether a PROXY protocol header goes before a connection's own bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ProxyProtocol {
-    /// No header.
-    #[default]
-    Off,
-    /// A header of version 2.
-    V2,
-    /// A header of version 1, for servers that do not read the second.
-    V1,
 }
 
 /// Storage that outlives instances.

@@ -124,7 +124,7 @@ checked_text!(
     HostName, "host name", host_name
 );
 
-fn host_name(text: &str) -> Result<(), &'static str> {
+pub(crate) fn host_name(text: &str) -> Result<(), &'static str> {
     if text.is_empty() || text.len() > 253 {
         return Err("wants 1 to 253 characters");
     }

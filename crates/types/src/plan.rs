@@ -4,10 +4,10 @@
 //! it. It carries the [`Generation`] it was made at; an agent or edge never goes back to a lower
 //! one (`generation_never_falls`).
 
-use crate::manifest::{Health, ProxyProtocol};
+use crate::manifest::{Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, is_default};
 use crate::{
-    ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, InstanceId, MilliCpu, Name,
-    NamespacePath, NodeId, RouteId, StopSignal, Timestamp,
+    ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
+    MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, StopSignal, Timestamp,
     history::{Adoption, Held},
     registry::split_registry,
 };
@@ -182,6 +182,9 @@ pub struct RoutedPort {
     /// What each connection begins with.
     #[serde(default)]
     pub proxy_protocol: ProxyProtocol,
+    /// For an HTTP route: its host, and the version that edges speak.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<(HostPattern, HttpVersion)>,
 }
 
 /// An image by its digest, and where to get it.
@@ -201,7 +204,7 @@ pub fn registry_of(reference: &str) -> Option<String> {
 }
 
 /// Everything an edge routes. All edges of a cluster hold the same.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EdgePlan {
     /// The identity of the log that it was made from.
     pub cluster: String,
@@ -215,6 +218,38 @@ pub struct EdgePlan {
     pub adoption: Option<Adoption>,
     /// Every route, by id.
     pub routes: BTreeMap<RouteId, EdgeRoute>,
+    /// For hosts of HTTP routes: the fingerprint of the certificate to serve. Edges fetch it with its key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub certificates: BTreeMap<HostPattern, Digest>,
+    /// ACME challenges that edges answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub challenges: Vec<Challenge>,
+}
+
+/// An ACME challenge. Edges answer it as HTTP-01 (RFC 8555, 8.3) and as TLS-ALPN-01 (RFC 8737).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Challenge {
+    /// The name that is validated.
+    pub host: HostName,
+    /// The token, a dot, and the thumbprint of the account's key (RFC 8555, 8.1).
+    pub key_authorization: String,
+}
+
+/// A certificate with its private key, as an edge gets it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertifiedKey {
+    /// SHA-256 of the first certificate of the chain, in DER.
+    pub fingerprint: Digest,
+    /// The certificate, then its issuers, in PEM.
+    pub chain: String,
+    /// The private key, in PEM.
+    pub key: String,
+}
+
+impl std::fmt::Debug for CertifiedKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CertifiedKey").field("fingerprint", &self.fingerprint).finish_non_exhaustive()
+    }
 }
 
 /// One route and the backends that may take its connections.
@@ -228,6 +263,16 @@ pub struct EdgeRoute {
     pub proxy_protocol: ProxyProtocol,
     /// Instances that were ready when the plan was made. A draining one is not here.
     pub backends: Vec<Backend>,
+    /// For an HTTP route: its limits and options.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub http: HttpOptions,
+}
+
+impl EdgeRoute {
+    /// A route with default options.
+    pub fn new(env: EnvId, matches: RouteMatch, backends: Vec<Backend>) -> Self {
+        Self { env, matches, proxy_protocol: ProxyProtocol::Off, backends, http: HttpOptions::default() }
+    }
 }
 
 /// How a connection finds its route.
@@ -244,6 +289,33 @@ pub enum RouteMatch {
         /// The port the edge listens on.
         listen: u16,
     },
+    /// Each request by its host and path, on the edge's TLS and HTTP listeners.
+    Http {
+        /// The host, or a wildcard.
+        host: HostPattern,
+        /// The prefix of paths.
+        path: PathPrefix,
+    },
+}
+
+impl RouteMatch {
+    /// The mode of its route.
+    pub const fn mode(&self) -> RouteMode {
+        match self {
+            Self::Tls { .. } => RouteMode::Tls,
+            Self::Tcp { .. } => RouteMode::Tcp,
+            Self::Http { .. } => RouteMode::Http,
+        }
+    }
+
+    /// Its host; `None` for a TCP route.
+    pub fn host(&self) -> Option<HostPattern> {
+        match self {
+            Self::Tls { host } => Some(host.clone().into()),
+            Self::Tcp { .. } => None,
+            Self::Http { host, .. } => Some(host.clone()),
+        }
+    }
 }
 
 impl std::fmt::Display for RouteMatch {
@@ -252,6 +324,8 @@ impl std::fmt::Display for RouteMatch {
         match self {
             Self::Tls { host } => write!(f, "{host}"),
             Self::Tcp { listen } => write!(f, "port {listen}"),
+            Self::Http { host, path } if path.is_root() => write!(f, "{host}"),
+            Self::Http { host, path } => write!(f, "{host}{path}"),
         }
     }
 }
@@ -269,6 +343,16 @@ pub struct Backend {
     /// route. Absent when they agree, and in plans stored before backends spoke for themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocol>,
+    /// For an HTTP route: the version that it speaks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub version: HttpVersion,
+}
+
+impl Backend {
+    /// A backend that is spoken to as its route says, and in HTTP/1.1 by an HTTP route.
+    pub fn new(instance: InstanceId, env: EnvId, address: SocketAddr) -> Self {
+        Self { instance, env, address, proxy_protocol: None, version: HttpVersion::Http1 }
+    }
 }
 
 /// A change of an instance that an agent saw. Reported once each, in order, until acknowledged.
@@ -480,6 +564,22 @@ pub struct Listening {
     /// By other programs. Edges only.
     #[serde(default)]
     pub others: BTreeSet<u16>,
+    /// Where it serves HTTP routes. Edges only; older versions serve none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<HttpListeners>,
+}
+
+/// The listeners of an edge for HTTP routes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HttpListeners {
+    /// The address for TLS.
+    pub tls: Option<SocketAddr>,
+    /// The address for plain HTTP. It is bound only while there is an HTTP route.
+    pub plain: Option<SocketAddr>,
+    /// Why the address for plain HTTP is not listened on, although there is an HTTP route.
+    pub plain_error: Option<String>,
+    /// Why certificates of its plan are not served.
+    pub certificate_error: Option<String>,
 }
 
 /// What an instance's state was at an event; for tables and explanations.

@@ -30,6 +30,9 @@ pub(crate) fn routes_table(rows: &[RouteRow]) -> Markup {
             ("Route", &|route: &RouteRow| match route.mode {
                 RouteMode::Tls => html! { (or_dash(route.host.as_ref())) " (TLS)" },
                 RouteMode::Tcp => html! { "port " (or_dash(route.listen)) " (TCP)" },
+                RouteMode::Http => {
+                    html! { (or_dash(route.host.as_ref())) (or_dash(route.path.as_ref())) " (HTTP)" }
+                }
             }),
             ("Environment", &|route| env_link(route.app.as_str(), route.env.as_str())),
             ("Target", &|route| html! { (route.process) " " (route.port) }),

@@ -4,24 +4,27 @@
 //! new release changes or drops of existing routes happens at cutover, when its instances serve:
 //! until then the old ones answer as before.
 
-use super::{DeployCommand, DeployFailure, DeployKind, releases::as_text, requirements};
+use super::{DeployCommand, DeployFailure, DeployKind, requirements};
 use crate::{
+    codec::as_text,
     command::Context,
     decide::{Decision, at_most, conflict, done, missing},
     event::Event,
-    node_plans::key_of,
     rejection::Rejection,
     requests::Done,
-    routes::ports::{Ports, chooses_freely},
+    routes::{
+        decide::{changed_routes, new_routes},
+        ports::Ports,
+    },
     secrets::decide::schedule,
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
 use sha2::{Digest as _, Sha256};
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 use types::{
     AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits,
-    manifest::{Manifest, Process, Route as Declared, first},
-    plan::{PinnedImage, RouteMatch},
+    manifest::{Manifest, Process, first},
+    plan::PinnedImage,
 };
 
 /// Decides a command about deploys.
@@ -89,6 +92,9 @@ fn created(
     (manifest, image): (&Manifest, &PinnedImage),
     content: [u8; 32],
 ) -> Result<Event, Rejection> {
+    if state.format < 4 && manifest.has_http() {
+        return Err(Rejection::NotUpgraded);
+    }
     let (manifest, image) = (Box::new(manifest.clone()), image.clone());
     match (state.format >= 2, first::fits(&manifest)) {
         (true, _) => Ok(Event::ReleaseDeclared { release, env, number, manifest, image, content }),
@@ -121,7 +127,7 @@ fn apply(
         events.push(created(state, (release, env, number), (manifest, image), content)?);
         events.push(Event::ReleaseAvailable { release });
     }
-    events.extend(new_routes(state, env, manifest, (ports, DeployKind::Apply), context)?);
+    events.extend(new_routes(state, (org, env), manifest, (ports, DeployKind::Apply), context)?);
     let confirmed = ports.confirmed_by(&events);
     let scaled = match state.format >= 2 {
         true => scaled(state, existing, manifest),
@@ -199,69 +205,6 @@ pub(crate) fn start(
         attempts: manifest.deploy.attempts,
     });
     deploy
-}
-
-/// Takes the names a manifest asks for that its environment does not hold yet. Ports that it holds are not checked
-/// again.
-fn new_routes(
-    state: &State,
-    env: EnvId,
-    manifest: &Manifest,
-    (ports, kind): (&Ports, DeployKind),
-    context: &Context,
-) -> Result<Vec<Event>, Rejection> {
-    let mut events = Vec::new();
-    for (place, (declared, key)) in manifest.routes.iter().filter_map(|r| Some((r, key_of(r)?))).enumerate() {
-        match state.route_keys.get(&key).and_then(|id| state.routes.get(id)) {
-            Some(owner) if owner.env == env => {}
-            Some(_) => {
-                return Err(Rejection::RouteTaken { route: key.to_string(), host: declared.host.clone() });
-            }
-            None => {
-                // An operator's way back is not barred: edges open no port of Holdfast, and show the route as closed.
-                let is_checked = kind == DeployKind::Apply || !chooses_freely(state, context.actor);
-                if let (RouteMatch::Tcp { listen }, true) = (&key, is_checked) {
-                    ports.check(state, context.actor, place, *listen)?;
-                }
-                let route = RouteId::from_parts(context.now, context.dice(16 + place as u64));
-                events.push(Event::RouteRequested {
-                    route,
-                    env,
-                    matches: key,
-                    process: declared.process.clone(),
-                    port: declared.port.clone(),
-                    proxy_protocol: declared.proxy_protocol,
-                });
-                events.push(Event::RouteValidated { route });
-            }
-        }
-    }
-    Ok(events)
-}
-
-/// What a release changes or drops of the routes its environment holds.
-fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> Vec<Event> {
-    let wanted: BTreeMap<RouteMatch, &Declared> =
-        manifest.routes.iter().filter_map(|route| Some((key_of(route)?, route))).collect();
-    let mut events = Vec::new();
-    for (id, held) in state.routes_of(env) {
-        match wanted.get(&held.matches) {
-            None => events.push(Event::RouteRemoved { route: id }),
-            Some(declared)
-                if (&declared.process, &declared.port, declared.proxy_protocol)
-                    != (&held.process, &held.port, held.proxy_protocol) =>
-            {
-                events.push(Event::RouteUpdating {
-                    route: id,
-                    process: declared.process.clone(),
-                    port: declared.port.clone(),
-                    proxy_protocol: declared.proxy_protocol,
-                });
-            }
-            Some(_) => {}
-        }
-    }
-    events
 }
 
 pub(crate) fn find_env(state: &State, id: EnvId) -> Result<&Arc<Environment>, Rejection> {
@@ -356,7 +299,8 @@ fn redeploy(
     if let Some(app) = state.apps.get(&env.app) {
         requirements::config(state, app.org, &known.manifest)?;
     }
-    let mut events = new_routes(state, id, &known.manifest, (ports, kind), context)?;
+    let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
+    let mut events = new_routes(state, (org, id), &known.manifest, (ports, kind), context)?;
     requirements::room(state, (id, env), (&known.manifest, &known.image), kind)?;
     let unknown = known.manifest.processes.iter().filter(|(name, _)| !env.scale.contains_key(*name));
     for (name, process) in unknown.filter(|_| state.format < 2) {

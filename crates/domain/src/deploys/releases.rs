@@ -1,6 +1,7 @@
 //! Releases: `created → available → promoted → superseded | rolled back`, and back to promoted.
 
 use crate::{
+    codec::as_text,
     event::{Envelope, Event},
     state::State,
 };
@@ -26,26 +27,6 @@ pub enum ReleaseState {
     Superseded,
     /// An earlier one serves again.
     RolledBack,
-}
-
-/// Stores a manifest as JSON, also where the rest has no names: so it may grow.
-pub(crate) mod as_text {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
-    use types::manifest::Manifest;
-
-    pub(crate) fn serialize<S: Serializer>(manifest: &Manifest, to: S) -> Result<S::Ok, S::Error> {
-        if to.is_human_readable() {
-            return manifest.serialize(to);
-        }
-        to.serialize_str(&serde_json::to_string(manifest).map_err(ser::Error::custom)?)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Manifest>, D::Error> {
-        if from.is_human_readable() {
-            return Box::deserialize(from);
-        }
-        serde_json::from_str(&String::deserialize(from)?).map_err(de::Error::custom)
-    }
 }
 
 /// The legal changes; nothing else ever happens to a release.

@@ -1,4 +1,5 @@
 //! Routes: host names and ports that lead to an environment.
 
+pub(crate) mod decide;
 pub mod ports;
 pub(crate) mod state;

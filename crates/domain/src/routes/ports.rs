@@ -32,6 +32,8 @@ pub struct Ports {
     pub in_use: BTreeMap<u16, Name>,
     /// Those of them that the request takes all the same.
     pub confirmed: BTreeSet<u16>,
+    /// A node whose edge is too old for HTTP routes: it could not read a plan that has one.
+    pub without_http: Option<Name>,
 }
 
 /// Why a route cannot have a port.
@@ -80,9 +82,17 @@ impl Ports {
         let mut reserved = of_servers(state, observed);
         reserved.extend(nodes().flat_map(|(_, seen)| seen.own_ports()));
         let edges = nodes().filter_map(|(node, seen)| Some((node, seen.edge.as_ref()?)));
+        let without_http =
+            edges.clone().find(|(_, edge)| edge.ports.http.is_none()).map(|(node, _)| node.name.clone());
         let in_use =
             edges.flat_map(|(node, edge)| edge.ports.others.iter().map(|port| (*port, node.name.clone())));
-        Self { range: observed.route_ports, reserved, in_use: in_use.collect(), confirmed: BTreeSet::new() }
+        Self {
+            range: observed.route_ports,
+            reserved,
+            in_use: in_use.collect(),
+            confirmed: BTreeSet::new(),
+            without_http,
+        }
     }
 
     /// Why a manifest would be refused for its ports, as far as its routes would be new.
@@ -137,7 +147,7 @@ impl Ports {
 }
 
 fn new_port(state: &State, route: &types::manifest::Route) -> Option<u16> {
-    let key = crate::node_plans::key_of(route)?;
+    let key = route.key()?;
     let RouteMatch::Tcp { listen } = key else { return None };
     (!state.route_keys.contains_key(&key)).then_some(listen)
 }
@@ -183,9 +193,25 @@ pub fn reserved_on(state: &State, observed: &Observed, id: NodeId) -> Option<BTr
     node.roles.iter().all(is_heard).then(all)
 }
 
+/// Why an edge does not serve HTTP routes completely.
+fn http_error(state: &State, observed: &Observed) -> Option<String> {
+    observed.nodes.iter().find_map(|(id, seen)| {
+        let (name, edge) = (&state.nodes.get(id)?.name, seen.edge.as_ref()?);
+        let error = match &edge.ports.http {
+            None => "too old for HTTP routes; upgrade it",
+            Some(http) => http.certificate_error.as_ref().or(http.plain_error.as_ref())?,
+        };
+        Some(format!("the edge of node {name}: {error}"))
+    })
+}
+
 /// Why edges do not listen for a route that they have in their plan, if some do not.
 pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<String> {
-    let RouteMatch::Tcp { listen } = route.matches else { return None };
+    let listen = match route.matches {
+        RouteMatch::Tcp { listen } => listen,
+        RouteMatch::Tls { .. } => return None,
+        RouteMatch::Http { .. } => return http_error(state, observed),
+    };
     if HOLDFAST_PORTS.contains(&listen) || of_servers(state, observed).contains(&listen) {
         return Some(format!(
             "port {listen} is used by Holdfast itself, so edges do not open it: choose another one"

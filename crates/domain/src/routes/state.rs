@@ -5,7 +5,11 @@ use crate::{
     state::State,
 };
 use serde::{Deserialize, Serialize};
-use types::{EnvId, Generation, Name, RouteId, manifest::ProxyProtocol, plan::RouteMatch};
+use types::{
+    EnvId, Generation, Name, RouteId,
+    manifest::{HttpOptions, ProxyProtocol},
+    plan::RouteMatch,
+};
 
 /// Where a route is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,6 +49,9 @@ pub struct Route {
     pub port: Name,
     /// Whether backends get a PROXY protocol header.
     pub proxy_protocol: ProxyProtocol,
+    /// For an HTTP route: its limits and options.
+    #[serde(with = "crate::codec::as_text")]
+    pub http: HttpOptions,
     /// Where it is in its life.
     pub state: RouteState,
     /// What an edge must have taken over to know its newest form.
@@ -69,7 +76,9 @@ impl State {
                 self.route_keys.insert(matches.clone(), id);
                 self.env_routes.insert((env, id));
                 let (state, routed, sequence) = (Requested, generation, envelope.sequence);
-                let made = Route { env, matches, process, port, proxy_protocol, state, routed, sequence };
+                let http = HttpOptions::default();
+                let made =
+                    Route { env, matches, process, port, proxy_protocol, http, state, routed, sequence };
                 self.routes.insert(id, made);
             }
             Event::RouteValidated { .. } => self.step_route(envelope, id, Validated),
@@ -77,6 +86,12 @@ impl State {
             Event::RouteUpdating { process, port, proxy_protocol, .. } => {
                 if let Some(found) = self.routes.get_mut(&id) {
                     (found.process, found.port, found.proxy_protocol) = (process, port, proxy_protocol);
+                }
+                self.step_route(envelope, id, Updating);
+            }
+            Event::RouteConfigured { http, .. } => {
+                if let Some(found) = self.routes.get_mut(&id) {
+                    found.http = http;
                 }
                 self.step_route(envelope, id, Updating);
             }

@@ -567,10 +567,11 @@ const fn place(event: &Event) -> usize {
         Event::FormatRaised { .. } => 53,
         Event::ReleaseDeclared { .. } => 54,
         Event::Registry(_) => 55,
+        Event::RouteConfigured { .. } => 56,
     }
 }
 
-const VARIANTS: usize = 56;
+const VARIANTS: usize = 57;
 /// How many of them there were when format 1 began.
 const BEGAN_WITH: usize = 33;
 

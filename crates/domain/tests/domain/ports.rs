@@ -11,21 +11,16 @@ use holdfast_domain::{
 use std::sync::Arc;
 use types::{
     ByteSize, NodeId,
-    manifest::{Manifest, ProxyProtocol, Route, RouteMode},
+    manifest::{Manifest, Route, RouteMode},
     plan::{Listening, NodeRole},
 };
 
 /// An app with a route on a port of its own.
 fn on(app: &str, port: u16) -> Manifest {
     let mut manifest = manifest(app, "1", &[("web", 1, 64)], None);
-    manifest.routes.push(Route {
-        host: None,
-        process: name("web"),
-        port: name("http"),
-        mode: RouteMode::Tcp,
-        listen: Some(port),
-        proxy_protocol: ProxyProtocol::Off,
-    });
+    manifest
+        .routes
+        .push(Route { listen: Some(port), ..Route::new(RouteMode::Tcp, name("web"), name("http")) });
     manifest
 }
 
@@ -75,7 +70,8 @@ fn edge(world: &mut World, own: u16, others: &[u16]) -> NodeId {
     let node = world.node("eu-1", &[NodeRole::Edge], ByteSize::from_mib(64));
     let seen = world.observed.nodes.get_mut(&node).and_then(|seen| seen.edge.as_mut());
     let others = others.iter().copied().collect();
-    seen.expect("it has a lease").ports = Arc::new(Listening { own: [own].into(), others });
+    seen.expect("it has a lease").ports =
+        Arc::new(Listening { own: [own].into(), others, http: Some(Default::default()) });
     node
 }
 

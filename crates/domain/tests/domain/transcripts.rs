@@ -120,10 +120,7 @@ impl Story {
                 self.instances.insert(called, *instance);
             }
             Event::RouteRequested { route, matches, .. } => {
-                let called = match matches {
-                    types::plan::RouteMatch::Tls { host } => host.to_string(),
-                    types::plan::RouteMatch::Tcp { listen } => format!("port {listen}"),
-                };
+                let called = matches.to_string();
                 self.names.push((route.to_string(), called));
             }
             Event::NodeEnrolled { node, name, .. } => self.names.push((node.to_string(), name.to_string())),

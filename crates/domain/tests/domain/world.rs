@@ -490,10 +490,9 @@ impl World {
         let counts = |route: &Route| {
             [Some(target), serving].into_iter().flatten().any(|deploy| {
                 let declared = &before.releases[&deploy.release].manifest.routes;
-                declared.iter().any(|own| {
-                    let matches = RouteMatch::Tls { host: own.host.clone().expect("only names here") };
-                    own.process == instance.process && matches == route.matches
-                })
+                declared
+                    .iter()
+                    .any(|own| own.process == instance.process && own.key().as_ref() == Some(&route.matches))
             })
         };
         let to_it = |route: &Route| route.process == instance.process && counts(route);
@@ -543,16 +542,12 @@ pub fn image(reference: &str) -> PinnedImage {
 pub fn manifest(app: &str, tag: &str, processes: &[(&str, u32, u64)], host: Option<&str>) -> Manifest {
     let process = |replicas, mib| Process {
         replicas,
-        ports: vec![Port { name: name("http"), port: 8080 }],
+        ports: vec![Port { name: name("http"), port: 8080, protocol: None }],
         ..Process::new(ByteSize::from_mib(mib))
     };
     let route = |host: &str| manifest::Route {
         host: Some(host.parse().expect("a host name")),
-        process: name(processes[0].0),
-        port: name("http"),
-        mode: RouteMode::Tls,
-        listen: None,
-        proxy_protocol: ProxyProtocol::Off,
+        ..manifest::Route::new(RouteMode::Tls, name(processes[0].0), name("http"))
     };
     Manifest {
         schema: SCHEMA,
@@ -575,7 +570,7 @@ pub fn manifest(app: &str, tag: &str, processes: &[(&str, u32, u64)], host: Opti
 /// The same with the port of every process renamed and moved, and PROXY protocol as said.
 pub fn speaking(mut manifest: Manifest, port: &str, number: u16, proxy_protocol: ProxyProtocol) -> Manifest {
     for process in manifest.processes.values_mut() {
-        process.ports = vec![Port { name: name(port), port: number }];
+        process.ports = vec![Port { name: name(port), port: number, protocol: None }];
     }
     for route in &mut manifest.routes {
         (route.port, route.proxy_protocol) = (name(port), proxy_protocol);

@@ -13,7 +13,7 @@ use types::{limits, plan::Backend};
 
 /// An address without a listener.
 fn dead_backend(number: u128) -> Backend {
-    Backend { instance: instance(number), env: env(1), address: loopback(free_port()), proxy_protocol: None }
+    Backend::new(instance(number), env(1), loopback(free_port()))
 }
 
 /// A listener whose queue is full: connection attempts get no response, as with a broken cable.
@@ -40,7 +40,7 @@ impl Silent {
         });
         let queued = queued.collect();
         let address = bound.as_socket().expect("an address of IPv6");
-        let backend = Backend { instance: instance(number), env: env(1), address, proxy_protocol: None };
+        let backend = Backend::new(instance(number), env(1), address);
         Self { backend, _listener: listener, _queued: queued }
     }
 }
@@ -168,14 +168,7 @@ async fn a_reset_of_the_backend_is_a_reset_for_the_client() {
     let backend = tokio::net::TcpListener::bind(loopback(0)).await.expect("a port");
     let address = backend.local_addr().expect("bound");
     let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    serve(
-        &edge,
-        &control,
-        1,
-        port,
-        vec![Backend { instance: instance(1), env: env(1), address, proxy_protocol: None }],
-    )
-    .await;
+    serve(&edge, &control, 1, port, vec![Backend::new(instance(1), env(1), address)]).await;
     let mut client = TcpStream::connect(loopback(port)).await.expect("open");
     let (mut server, _) = backend.accept().await.expect("the edge connects");
     server.write_all(b"half an ans").await.expect("open");
@@ -195,14 +188,7 @@ async fn a_response_sent_before_the_backend_stopped_reading_arrives() {
     let backend = tokio::net::TcpListener::bind(loopback(0)).await.expect("a port");
     let address = backend.local_addr().expect("bound");
     let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    serve(
-        &edge,
-        &control,
-        1,
-        port,
-        vec![Backend { instance: instance(1), env: env(1), address, proxy_protocol: None }],
-    )
-    .await;
+    serve(&edge, &control, 1, port, vec![Backend::new(instance(1), env(1), address)]).await;
     let mut client = TcpStream::connect(loopback(port)).await.expect("open");
     let (mut server, _) = backend.accept().await.expect("the edge connects");
     server.write_all(b"too large").await.expect("open");
@@ -227,14 +213,7 @@ async fn a_client_that_stays_after_its_backend_is_closed_at_the_limit() {
     let mut config = config(dir.path());
     config.half_closed_wait = Duration::from_millis(400);
     let (edge, port) = (start(config, Some(&control)), free_port());
-    serve(
-        &edge,
-        &control,
-        1,
-        port,
-        vec![Backend { instance: instance(1), env: env(1), address, proxy_protocol: None }],
-    )
-    .await;
+    serve(&edge, &control, 1, port, vec![Backend::new(instance(1), env(1), address)]).await;
     let mut client = TcpStream::connect(loopback(port)).await.expect("open");
     let (mut server, _) = backend.accept().await.expect("the edge connects");
     server.shutdown().await.expect("open");

@@ -123,7 +123,7 @@ async fn each_direction_closes_independently() {
     let backend = TcpListener::bind(loopback(0)).await.expect("a port");
     let address = backend.local_addr().expect("bound");
     let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    let target = Backend { instance: instance(1), env: env(1), address, proxy_protocol: None };
+    let target = Backend::new(instance(1), env(1), address);
     control.publish(plan(1, vec![tcp_route(env(1), port, vec![target])]));
     until("the plan is in effect", || edge.handle.generation().get() == 1).await;
     let connect = async || loop {
@@ -181,7 +181,7 @@ async fn the_client_is_named_in_proxy_protocol() {
     let backend = TcpListener::bind(loopback(0)).await.expect("a port");
     let address = backend.local_addr().expect("bound");
     let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    let target = Backend { instance: instance(1), env: env(1), address, proxy_protocol: None };
+    let target = Backend::new(instance(1), env(1), address);
     let route = EdgeRoute { proxy_protocol: ProxyProtocol::V2, ..tcp_route(env(1), port, vec![target]) };
     control.publish(plan(1, vec![route]));
     until("the port is open", || {
@@ -220,7 +220,7 @@ async fn each_backend_gets_the_protocol_it_declares() {
     for (nth, (by_route, own, is_told)) in (1..).zip(cases) {
         let backend = TcpListener::bind(loopback(0)).await.expect("a port");
         let address = backend.local_addr().expect("bound");
-        let target = Backend { instance: instance(nth.into()), env: env(1), address, proxy_protocol: own };
+        let target = Backend { proxy_protocol: own, ..Backend::new(instance(nth.into()), env(1), address) };
         let route = EdgeRoute { proxy_protocol: by_route, ..tcp_route(env(1), port, vec![target]) };
         control.publish(plan(nth, vec![route]));
         until("the plan is taken over", || {

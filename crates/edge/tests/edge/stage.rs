@@ -26,7 +26,6 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
 use types::{
     EnvId, Generation, InstanceId, RouteId, Timestamp,
-    manifest::ProxyProtocol,
     plan::{Backend, EdgePlan, EdgeRoute, Lease, RouteMatch},
 };
 
@@ -179,6 +178,7 @@ impl Running {
 pub fn config(dir: &Path) -> Config {
     let mut config = Config::new(dir);
     config.listen_tls = Some(loopback(0));
+    config.listen_http = None;
     config.listen_tcp_address = Ipv6Addr::LOCALHOST.into();
     config.metrics = None;
     config.drain_wait = Duration::from_secs(5);
@@ -213,11 +213,11 @@ pub fn instance(number: u128) -> InstanceId {
 
 pub fn tls_route(env: EnvId, host: &str, backends: Vec<Backend>) -> EdgeRoute {
     let matches = RouteMatch::Tls { host: host.parse().expect("a host name") };
-    EdgeRoute { env, matches, proxy_protocol: ProxyProtocol::Off, backends }
+    EdgeRoute::new(env, matches, backends)
 }
 
 pub fn tcp_route(env: EnvId, listen: u16, backends: Vec<Backend>) -> EdgeRoute {
-    EdgeRoute { env, matches: RouteMatch::Tcp { listen }, proxy_protocol: ProxyProtocol::Off, backends }
+    EdgeRoute::new(env, RouteMatch::Tcp { listen }, backends)
 }
 
 pub fn plan(generation: u64, routes: Vec<EdgeRoute>) -> EdgePlan {
@@ -226,8 +226,8 @@ pub fn plan(generation: u64, routes: Vec<EdgeRoute>) -> EdgePlan {
         cluster: "test".into(),
         epoch: types::Epoch::new(1),
         generation: Generation::new(generation),
-        adoption: None,
         routes: ids.zip(routes).collect::<BTreeMap<_, _>>(),
+        ..EdgePlan::default()
     }
 }
 
@@ -253,7 +253,7 @@ impl Server {
     async fn serve(number: u128, env: EnvId, address: SocketAddr, tls: Option<TlsAcceptor>) -> Self {
         let listener = TcpListener::bind(address).await.expect("the address is free");
         let address = listener.local_addr().expect("bound");
-        let backend = Backend { instance: instance(number), env, address, proxy_protocol: None };
+        let backend = Backend::new(instance(number), env, address);
         let (stop, greeting) = (CancellationToken::new(), who(&backend));
         let stopped = stop.clone();
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {

@@ -28,6 +28,8 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
     let (identity, client) = args.node.connect(&global, &data_dir, new).await?;
     let config = Config {
         listen_tls: Some(args.routing.tls_listen),
+        listen_http: Some(args.routing.http_listen),
+        max_connections: args.routing.max_connections as usize,
         listen_tcp_address: args.routing.tcp_address,
         metrics: Some(args.routing.edge_metrics),
         successor: args.routing.drain_in_background,

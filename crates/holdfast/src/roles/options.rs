@@ -199,6 +199,13 @@ pub struct RoutingArgs {
     /// The address that accepts TLS connections, which are routed by server name
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:443")]
     pub tls_listen: SocketAddr,
+    /// The address that accepts plain HTTP, for redirects to HTTPS and for certificates. It is bound only while there
+    /// is an HTTP route
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:80")]
+    pub http_listen: SocketAddr,
+    /// The maximum of open connections of clients
+    #[arg(long, value_name = "COUNT", default_value_t = types::limits::EDGE_CONNECTIONS as u32, value_parser = clap::value_parser!(u32).range(1..=4_000_000))]
+    pub max_connections: u32,
     /// The address that routes with a port of their own listen on
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub tcp_address: IpAddr,

@@ -26,7 +26,7 @@ use types::{
     DurationMs, EventId, Generation, InstanceId, NodeId, PortRange, Timestamp,
     history::Held,
     limits,
-    plan::{Lease, Listening, NodeRole, StoredImages},
+    plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
 };
 
 /// The newest lease of every node and role.
@@ -323,8 +323,15 @@ fn limit_notes(all: &BTreeMap<InstanceId, Vec<String>>) -> BTreeMap<InstanceId, 
 }
 
 fn limit_ports(ports: &Listening) -> Listening {
-    let Listening { own, others } = ports;
+    let Listening { own, others, http } = ports;
+    let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
+    let limited = |http: &HttpListeners| HttpListeners {
+        plain_error: cut(&http.plain_error),
+        certificate_error: cut(&http.certificate_error),
+        ..*http
+    };
     Listening {
+        http: http.as_ref().map(limited),
         own: own.iter().copied().take(limits::OWN_PORTS).collect(),
         others: others.iter().copied().take(limits::LISTENING_PORTS).collect(),
     }

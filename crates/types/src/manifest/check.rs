@@ -1,7 +1,9 @@
 //! Checks of a manifest that need no other data.
 
-use super::{Health, HealthKind, Manifest, Process, Route, RouteMode, SCHEMA, Scheme};
-use crate::{Name, NamespacePath, limits};
+use super::{
+    Health, HealthKind, HttpOptions, Manifest, Process, ProxyProtocol, Route, RouteMode, SCHEMA, Scheme,
+};
+use crate::{DurationMs, Name, NamespacePath, limits};
 use std::collections::BTreeSet;
 
 /// An invalid manifest.
@@ -40,8 +42,14 @@ impl Manifest {
         let mut taken = BTreeSet::new();
         for (place, route) in self.routes.iter().enumerate() {
             self.check_route(&format!("routes[{place}]"), route)?;
-            if !taken.insert((route.mode, route.host.clone(), route.listen)) {
+            if !taken.insert(route.key()) {
                 return unsound(format!("routes[{place}]"), "is the same way in as an earlier route");
+            }
+            if self.routes[..place].iter().any(|other| other.host == route.host && other.mode != route.mode) {
+                return unsound(
+                    format!("routes[{place}].mode"),
+                    "an earlier route has this host in another mode",
+                );
             }
         }
         if let Some(volume) = self.volumes.first() {
@@ -96,21 +104,65 @@ impl Manifest {
                 format!("process {:?} has no port {:?}; {known}", route.process, route.port),
             );
         }
-        match (route.mode, &route.host, route.listen) {
-            (RouteMode::Tls, None, _) => {
-                unsound(format!("{path}.host"), "a tls route needs the host name it answers to")
-            }
-            (RouteMode::Tls, _, Some(_)) => {
-                unsound(format!("{path}.listen"), "only a tcp route has a port of its own")
-            }
+        route.check(path)
+    }
+}
+
+impl Route {
+    fn check(&self, path: &str) -> Result<(), Unsound> {
+        let at = |key: &str| format!("{path}.{key}");
+        let Some(mode) = self.mode else { return unsound(at("mode"), "wants http, tls or tcp") };
+        match (mode, &self.host, self.listen) {
             (RouteMode::Tcp, _, None | Some(0)) => {
-                unsound(format!("{path}.listen"), "a tcp route needs the port to listen on")
+                return unsound(at("listen"), "a tcp route needs the port to listen on");
             }
             (RouteMode::Tcp, Some(_), _) => {
-                unsound(format!("{path}.host"), "a tcp route carries no host name; leave it out")
+                return unsound(at("host"), "a tcp route carries no host name; leave it out");
             }
-            _ => Ok(()),
+            (RouteMode::Tcp, None, _) => {}
+            (RouteMode::Tls, None, _) => {
+                return unsound(at("host"), "a tls route needs the host name it answers to");
+            }
+            (RouteMode::Http, None, _) => {
+                return unsound(at("host"), "an http route needs the host name it answers to");
+            }
+            (_, _, Some(_)) => return unsound(at("listen"), "only a tcp route has a port of its own"),
+            (_, Some(_), None) => {}
         }
+        if mode == RouteMode::Http {
+            if self.proxy_protocol != ProxyProtocol::Off {
+                let problem = "an http route sends the client's address in X-Forwarded-For; leave this out";
+                return unsound(at("proxy_protocol"), problem);
+            }
+            return self.http.check(&at("http"));
+        }
+        let http_only = [
+            ("host", "a wildcard", self.host.as_ref().is_some_and(|host| host.exact().is_none())),
+            ("path", "a path", !self.path.is_root()),
+            ("http", "these options", self.http != HttpOptions::default()),
+        ];
+        match http_only.into_iter().find(|(_, _, is_set)| *is_set) {
+            Some((key, what, _)) => unsound(at(key), format!("only a route with mode = \"http\" has {what}")),
+            None => Ok(()),
+        }
+    }
+}
+
+impl HttpOptions {
+    fn check(&self, path: &str) -> Result<(), Unsound> {
+        let waits = [
+            ("timeout", self.timeout),
+            ("client_timeout", self.client_timeout),
+            ("idle_timeout", self.idle_timeout),
+        ];
+        let is_invalid = |(_, wait): &(_, DurationMs)| !(100..=7 * 86_400_000).contains(&wait.as_ms());
+        if let Some((key, _)) = waits.into_iter().find(is_invalid) {
+            return unsound(format!("{path}.{key}"), "wants 100ms to 7d");
+        }
+        if self.max_connections == 0 {
+            return unsound(format!("{path}.max_connections"), "wants at least 1");
+        }
+        Ok(())
     }
 }
 

@@ -4,10 +4,10 @@
 //! types that it shares with [`super::Manifest`] must not change either; one that has to gets a copy here first.
 
 use super::{
-    Config, DeployPolicy, HealthKind, Image, Manifest, Network, Port, Process, ProxyProtocol, Route, Secrets,
-    Volume,
+    Config, DeployPolicy, HealthKind, Image, Manifest, Network, Port, Process, ProxyProtocol, Route,
+    RouteMode, Secrets, Volume,
 };
-use crate::{ByteSize, DurationMs, MilliCpu, Name};
+use crate::{ByteSize, DurationMs, HostName, MilliCpu, Name};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ struct FirstManifest {
     app: Name,
     image: Image,
     processes: BTreeMap<Name, FirstProcess>,
-    routes: Vec<Route>,
+    routes: Vec<FirstRoute>,
     volumes: Vec<Volume>,
     secrets: Secrets,
     config: Config,
@@ -30,7 +30,7 @@ struct FirstProcess {
     memory: ByteSize,
     cpu: MilliCpu,
     replicas: u32,
-    ports: Vec<Port>,
+    ports: Vec<(Name, u16)>,
     health: Option<FirstHealth>,
     env: BTreeMap<String, String>,
     stop_grace: DurationMs,
@@ -47,6 +47,16 @@ struct FirstHealth {
 }
 
 #[derive(Serialize, Deserialize)]
+struct FirstRoute {
+    host: Option<HostName>,
+    process: Name,
+    port: Name,
+    mode: RouteMode,
+    listen: Option<u16>,
+    proxy_protocol: ProxyProtocol,
+}
+
+#[derive(Serialize, Deserialize)]
 struct FirstPolicy {
     deadline: DurationMs,
     attempts: u32,
@@ -58,9 +68,16 @@ pub fn fits(manifest: &Manifest) -> bool {
 }
 
 fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
-    if manifest.routes.iter().any(|route| route.proxy_protocol == ProxyProtocol::V1) {
-        return None;
-    }
+    let route = |route: &Route| {
+        Some(FirstRoute {
+            host: route.host.as_ref().and_then(|host| host.exact()),
+            process: route.process.clone(),
+            port: route.port.clone(),
+            mode: route.mode.filter(|mode| *mode != RouteMode::Http)?,
+            listen: route.listen,
+            proxy_protocol: Some(route.proxy_protocol).filter(|version| *version != ProxyProtocol::V1)?,
+        })
+    };
     let health = |health: &super::Health| {
         Some(FirstHealth {
             kind: Some(health.kind).filter(|kind| matches!(kind, HealthKind::Tcp | HealthKind::Http))?,
@@ -77,7 +94,7 @@ fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
             memory: process.memory,
             cpu: process.cpu,
             replicas: process.replicas,
-            ports: process.ports.clone(),
+            ports: process.ports.iter().map(|port| (port.name.clone(), port.port)).collect(),
             health: match &process.health {
                 Some(declared) => Some(health(declared)?),
                 None => None,
@@ -92,7 +109,7 @@ fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
         app: manifest.app.clone(),
         image: manifest.image.clone(),
         processes: manifest.processes.iter().map(process).collect::<Option<_>>()?,
-        routes: manifest.routes.clone(),
+        routes: manifest.routes.iter().map(route).collect::<Option<_>>()?,
         volumes: manifest.volumes.clone(),
         secrets: manifest.secrets.clone(),
         config: manifest.config.clone(),
@@ -113,7 +130,11 @@ fn widened(first: FirstManifest) -> Manifest {
             command: process.command,
             cpu: process.cpu,
             replicas: process.replicas,
-            ports: process.ports,
+            ports: process
+                .ports
+                .into_iter()
+                .map(|(name, port)| Port { name, port, protocol: None })
+                .collect(),
             health: process.health.map(health),
             env: process.env,
             stop_grace: process.stop_grace,
@@ -121,13 +142,19 @@ fn widened(first: FirstManifest) -> Manifest {
         };
         (name, wide)
     };
+    let route = |route: FirstRoute| Route {
+        host: route.host.map(Into::into),
+        listen: route.listen,
+        proxy_protocol: route.proxy_protocol,
+        ..Route::new(route.mode, route.process, route.port)
+    };
     let FirstPolicy { deadline, attempts } = first.deploy;
     Manifest {
         schema: first.schema,
         app: first.app,
         image: first.image,
         processes: first.processes.into_iter().map(process).collect(),
-        routes: first.routes,
+        routes: first.routes.into_iter().map(route).collect(),
         volumes: first.volumes,
         secrets: first.secrets,
         config: first.config,

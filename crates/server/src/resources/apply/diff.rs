@@ -8,7 +8,7 @@ use domain::{
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
     Name,
-    manifest::{Health, HealthKind, Manifest, Process, Route, RouteMode},
+    manifest::{Health, HealthKind, HttpOptions, Manifest, Process, Route, RouteMode},
     plan::{PinnedImage, RouteMatch},
 };
 
@@ -135,6 +135,9 @@ fn flat_process(at: &str, process: &Process, replicas: u32, put: &mut impl FnMut
     put(format!("{at}.replicas"), replicas.to_string());
     for port in ports {
         put(format!("{at}.ports.{}", port.name), port.port.to_string());
+        if let Some(protocol) = port.protocol {
+            put(format!("{at}.ports.{}.protocol", port.name), word(&protocol));
+        }
     }
     if let Some(health) = health {
         flat_health(&format!("{at}.health"), health, put);
@@ -193,21 +196,24 @@ fn flat_route(route: &Route, put: &mut impl FnMut(String, String)) {
     let at = format!("routes.{}", entry(route));
     put(format!("{at}.process"), route.process.to_string());
     put(format!("{at}.port"), route.port.to_string());
-    put(format!("{at}.proxy_protocol"), word(&route.proxy_protocol));
-}
-
-fn entry(route: &Route) -> String {
-    match (route.mode, &route.host, route.listen) {
-        (RouteMode::Tls, Some(host), _) => host.to_string(),
-        (RouteMode::Tcp, _, Some(listen)) => listen.to_string(),
-        _ => "?".to_owned(),
+    if route.mode != Some(RouteMode::Http) {
+        return put(format!("{at}.proxy_protocol"), word(&route.proxy_protocol));
+    }
+    put(format!("{at}.mode"), word(&route.mode));
+    let options = |http| serde_json::to_value(http).unwrap_or_default();
+    let (declared, default) = (options(route.http), options(HttpOptions::default()));
+    for (key, value) in
+        declared.as_object().into_iter().flatten().filter(|(key, value)| default[key] != **value)
+    {
+        put(format!("{at}.http.{key}"), value.as_str().map_or_else(|| value.to_string(), str::to_owned));
     }
 }
 
-fn key(route: &Route) -> Option<RouteMatch> {
-    match route.mode {
-        RouteMode::Tls => route.host.clone().map(|host| RouteMatch::Tls { host }),
-        RouteMode::Tcp => route.listen.map(|listen| RouteMatch::Tcp { listen }),
+fn entry(route: &Route) -> String {
+    match route.key() {
+        Some(RouteMatch::Tcp { listen }) => listen.to_string(),
+        Some(key) => key.to_string(),
+        None => "?".to_owned(),
     }
 }
 
@@ -247,9 +253,8 @@ pub(crate) fn warnings(
             _ => {}
         }
     }
-    let kept: BTreeSet<RouteMatch> = manifest.routes.iter().filter_map(key).collect();
-    for route in now.manifest.routes.iter().filter(|route| key(route).is_some_and(|key| !kept.contains(&key)))
-    {
+    let kept: BTreeSet<String> = manifest.routes.iter().map(entry).collect();
+    for route in now.manifest.routes.iter().filter(|route| !kept.contains(&entry(route))) {
         warnings.push(format!("the route {} goes away", entry(route)));
     }
     warnings

@@ -12,7 +12,6 @@ use domain::{
 };
 use types::{
     OrgId, RouteId,
-    manifest::RouteMode,
     plan::{EdgePlan, RouteMatch},
 };
 
@@ -33,9 +32,10 @@ pub(crate) fn row(
 ) -> Option<RouteRow> {
     let env = state.envs.get(&route.env)?;
     let app = state.apps.get(&env.app)?;
-    let (mode, host, listen) = match &route.matches {
-        RouteMatch::Tls { host } => (RouteMode::Tls, Some(host.clone()), None),
-        RouteMatch::Tcp { listen } => (RouteMode::Tcp, None, Some(*listen)),
+    let (path, listen) = match &route.matches {
+        RouteMatch::Tls { .. } => (None, None),
+        RouteMatch::Tcp { listen } => (None, Some(*listen)),
+        RouteMatch::Http { path, .. } => (Some(path.clone()), None),
     };
     let word = match route.state {
         RouteState::Requested => "requested",
@@ -50,8 +50,9 @@ pub(crate) fn row(
         env: env.name.clone(),
         process: route.process.clone(),
         port: route.port.clone(),
-        mode,
-        host,
+        mode: route.matches.mode(),
+        host: route.matches.host(),
+        path,
         listen,
         state: word.to_owned(),
         backends: backends

@@ -1,0 +1,1 @@
+//! Certificates from an ACME server (RFC 8555).

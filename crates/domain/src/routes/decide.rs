@@ -1,0 +1,93 @@
+//! Which routes an environment gets, changes and gives back.
+//!
+//! A port belongs to one environment, and so does a host with its path. Environments of one org may share a host by
+//! paths, and may have hosts below each other's wildcards. Two orgs never share a name.
+
+use super::ports::{Ports, chooses_freely};
+use crate::{command::Context, deploys::DeployKind, event::Event, rejection::Rejection, state::State};
+use std::collections::BTreeMap;
+use types::{
+    EnvId, OrgId, RouteId,
+    manifest::{HttpOptions, Manifest, Route as Declared},
+    plan::RouteMatch,
+};
+
+/// Takes the names and ports of a manifest that its environment does not have yet. Those that it has are not checked
+/// again.
+pub(crate) fn new_routes(
+    state: &State,
+    (org, env): (OrgId, EnvId),
+    manifest: &Manifest,
+    (ports, kind): (&Ports, DeployKind),
+    context: &Context,
+) -> Result<Vec<Event>, Rejection> {
+    let mut events = Vec::new();
+    for (place, (declared, key)) in manifest.routes.iter().filter_map(|r| Some((r, r.key()?))).enumerate() {
+        if state.route_keys.get(&key).and_then(|id| state.routes.get(id)).is_some_and(|own| own.env == env) {
+            continue;
+        }
+        check_free(state, (org, env), &key)?;
+        // An operator's way back is not barred: edges open no port of Holdfast, and show the route as closed.
+        let is_checked = kind == DeployKind::Apply || !chooses_freely(state, context.actor);
+        match (&key, &ports.without_http) {
+            (RouteMatch::Tcp { listen }, _) if is_checked => {
+                ports.check(state, context.actor, place, *listen)?
+            }
+            (RouteMatch::Http { .. }, Some(node)) => {
+                return Err(Rejection::EdgeNotUpgraded { node: node.clone() });
+            }
+            _ => {}
+        }
+        let route = RouteId::from_parts(context.now, context.dice(16 + place as u64));
+        events.push(Event::RouteRequested {
+            route,
+            env,
+            matches: key,
+            process: declared.process.clone(),
+            port: declared.port.clone(),
+            proxy_protocol: declared.proxy_protocol,
+        });
+        events.push(Event::RouteValidated { route });
+        if declared.http != HttpOptions::default() {
+            events.push(Event::RouteConfigured { route, http: declared.http });
+        }
+    }
+    Ok(events)
+}
+
+/// Fails if a route of another environment is in the way.
+fn check_free(state: &State, (org, env): (OrgId, EnvId), key: &RouteMatch) -> Result<(), Rejection> {
+    let host = key.host();
+    for other in state.routes.values().filter(|other| other.env != env) {
+        let is_taken = other.matches == *key
+            || host.as_ref().zip(other.matches.host()).is_some_and(|(host, theirs)| {
+                let is_other_mode = *host == theirs && key.mode() != other.matches.mode();
+                is_other_mode || (host.overlaps(&theirs) && state.org_of(other.env) != Some(org))
+            });
+        if is_taken {
+            return Err(Rejection::RouteTaken { route: key.to_string() });
+        }
+    }
+    Ok(())
+}
+
+/// What a release changes or drops of the routes of its environment.
+pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> Vec<Event> {
+    let wanted: BTreeMap<RouteMatch, &Declared> =
+        manifest.routes.iter().filter_map(|route| Some((route.key()?, route))).collect();
+    let mut events = Vec::new();
+    for (route, held) in state.routes_of(env) {
+        let Some(Declared { process, port, proxy_protocol, http, .. }) = wanted.get(&held.matches) else {
+            events.push(Event::RouteRemoved { route });
+            continue;
+        };
+        if (process, port, proxy_protocol) != (&held.process, &held.port, &held.proxy_protocol) {
+            let (process, port) = (process.clone(), port.clone());
+            events.push(Event::RouteUpdating { route, process, port, proxy_protocol: *proxy_protocol });
+        }
+        if *http != held.http {
+            events.push(Event::RouteConfigured { route, http: *http });
+        }
+    }
+    events
+}

@@ -1,0 +1,141 @@
+//! Routes as a manifest declares them.
+
+use super::{Manifest, is_default, is_yes, yes};
+use crate::{ByteSize, DurationMs, HostPattern, Name, PathPrefix, limits, plan::RouteMatch};
+use serde::{Deserialize, Serialize};
+
+/// A route to a process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Route {
+    /// The name that clients ask for; needed for `http` and `tls`. Only `http` takes a wildcard.
+    #[serde(default)]
+    pub host: Option<HostPattern>,
+    /// For `http`: the paths that it serves. The longest prefix of a host wins.
+    #[serde(default, skip_serializing_if = "PathPrefix::is_root")]
+    pub path: PathPrefix,
+    /// The process that answers.
+    pub process: Name,
+    /// The process's port.
+    pub port: Name,
+    /// How connections find the route. Reading a manifest fills in the default: see [`Manifest::default_mode`].
+    #[serde(default)]
+    pub mode: Option<RouteMode>,
+    /// For `tcp`: the port that edges listen on.
+    #[serde(default)]
+    pub listen: Option<u16>,
+    /// For `tls` and `tcp`: whether backends get the client's address in a PROXY protocol header.
+    #[serde(default)]
+    pub proxy_protocol: ProxyProtocol,
+    /// For `http`: limits and options.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub http: HttpOptions,
+}
+
+impl Route {
+    /// A route with nothing else declared.
+    pub fn new(mode: RouteMode, process: Name, port: Name) -> Self {
+        Self {
+            host: None,
+            path: PathPrefix::default(),
+            process,
+            port,
+            mode: Some(mode),
+            listen: None,
+            proxy_protocol: ProxyProtocol::Off,
+            http: HttpOptions::default(),
+        }
+    }
+
+    /// What edges listen for; `None` if the route lacks what its mode needs.
+    pub fn key(&self) -> Option<RouteMatch> {
+        Some(match self.mode? {
+            RouteMode::Tls => RouteMatch::Tls { host: self.host.as_ref()?.exact()? },
+            RouteMode::Tcp => RouteMatch::Tcp { listen: self.listen? },
+            RouteMode::Http => RouteMatch::Http { host: self.host.clone()?, path: self.path.clone() },
+        })
+    }
+}
+
+impl Manifest {
+    /// Whether it has an HTTP route, or a port that names its protocol.
+    pub fn has_http(&self) -> bool {
+        let mut ports = self.processes.values().flat_map(|process| &process.ports);
+        self.routes.iter().any(|route| route.mode == Some(RouteMode::Http))
+            || ports.any(|port| port.protocol.is_some())
+    }
+
+    /// The mode of a route that names none: `http` if its port says that it speaks HTTP, or is checked by plain HTTP.
+    pub fn default_mode(&self, route: &Route) -> RouteMode {
+        let process = self.processes.get(&route.process);
+        match process.is_some_and(|process| process.speaks_http(&route.port)) {
+            true => RouteMode::Http,
+            false => RouteMode::Tls,
+        }
+    }
+}
+
+/// How connections find a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RouteMode {
+    /// By server name; TLS is passed through.
+    Tls,
+    /// By a port of its own.
+    Tcp,
+    /// Each request by its host and path; TLS ends at the edge.
+    Http,
+}
+
+/// Whether a PROXY protocol header goes before a connection's own bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProxyProtocol {
+    /// No header.
+    #[default]
+    Off,
+    /// A header of version 2.
+    V2,
+    /// A header of version 1, for servers that do not read the second.
+    V1,
+}
+
+/// Limits and options of an HTTP route. Each edge applies them on its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct HttpOptions {
+    /// The largest request body; a larger one gets 413.
+    pub max_body: ByteSize,
+    /// Requests and WebSockets in progress; further ones get 503.
+    pub max_connections: u32,
+    /// How long the app may take to begin its response after the last byte of the request; then 504.
+    pub timeout: DurationMs,
+    /// How long a client may pause while it sends a request body; then 408.
+    pub client_timeout: DurationMs,
+    /// How long a response, WebSocket or gRPC call may be without data in both directions.
+    pub idle_timeout: DurationMs,
+    /// Whether plain HTTP is redirected to HTTPS. If not, the app serves both.
+    #[serde(skip_serializing_if = "is_yes", default = "yes")]
+    pub redirect: bool,
+    /// The `max-age` of `Strict-Transport-Security`; absent means that the edge sets no such header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hsts: Option<DurationMs>,
+    /// Whether each request adds a line to the app's logs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access_log: bool,
+}
+
+impl Default for HttpOptions {
+    fn default() -> Self {
+        Self {
+            max_body: limits::HTTP_BODY,
+            max_connections: limits::HTTP_ROUTE_CONNECTIONS,
+            timeout: limits::HTTP_RESPONSE_WAIT,
+            client_timeout: limits::HTTP_CLIENT_WAIT,
+            idle_timeout: limits::HTTP_STREAM_IDLE,
+            redirect: true,
+            hsts: None,
+            access_log: false,
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! What HTTP routes match: hosts, also with a wildcard, and prefixes of paths.
+
+use crate::{HostName, name::checked_text};
+
+checked_text!(
+    /** A host name, or `*.` and a host name. The wildcard stands for one label, as in certificates (RFC 9525, 6.3). */
+    HostPattern, "host", host_pattern
+);
+
+fn host_pattern(text: &str) -> Result<(), &'static str> {
+    match text.strip_prefix("*.") {
+        Some(parent) if !parent.contains('.') => {
+            Err("a wildcard needs two labels after it, as in *.shop.example")
+        }
+        Some(_) if text.len() > 253 => Err("wants 1 to 253 characters"),
+        Some(parent) => crate::name::host_name(parent),
+        None if text.contains('*') => Err("a wildcard is the whole first label, as in *.shop.example"),
+        None => crate::name::host_name(text),
+    }
+}
+
+impl HostPattern {
+    /// The name after `*.`; `None` if this is not a wildcard.
+    pub fn wildcard_parent(&self) -> Option<&str> {
+        self.as_str().strip_prefix("*.")
+    }
+
+    /// The host name; `None` for a wildcard.
+    pub fn exact(&self) -> Option<HostName> {
+        self.wildcard_parent().is_none().then(|| HostName(self.0.clone()))
+    }
+
+    /// Whether this matches every name that `other`, a host name or a wildcard in lower case, does.
+    pub fn covers(&self, other: &str) -> bool {
+        let parent = other.split_once('.').map(|(_, parent)| parent);
+        self.as_str() == other || (parent.is_some() && self.wildcard_parent() == parent)
+    }
+
+    /// Whether some name matches both.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.covers(other.as_str()) || other.covers(self.as_str())
+    }
+}
+
+impl From<HostName> for HostPattern {
+    fn from(name: HostName) -> Self {
+        Self(name.0)
+    }
+}
+
+checked_text!(
+    /** The beginning of paths, in whole segments: `/api` matches `/api` and `/api/users`, but not `/apis`. */
+    PathPrefix, "path prefix", path_prefix
+);
+
+fn path_prefix(text: &str) -> Result<(), &'static str> {
+    let Some(segments) = text.strip_prefix('/') else { return Err("must begin with /") };
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    match segments.split('/') {
+        _ if segments.is_empty() => Ok(()),
+        _ if text.len() > 256 => Err("wants at most 256 characters"),
+        _ if text.ends_with('/') => Err("leave out the last /: a prefix matches whole segments"),
+        mut segments => segments.try_for_each(|segment| match segment {
+            "" | "." | ".." => Err("a segment cannot be empty, . or .."),
+            _ if segment.bytes().all(is_unreserved) => Ok(()),
+            _ => Err("wants letters, digits and - . _ ~ between slashes; it is a prefix, not a pattern"),
+        }),
+    }
+}
+
+impl PathPrefix {
+    /// Whether this is `/`, which matches every path.
+    pub fn is_root(&self) -> bool {
+        self.as_str() == "/"
+    }
+
+    /// Whether a path, without its query, begins with this.
+    pub fn matches(&self, path: &str) -> bool {
+        let rest = path.strip_prefix(self.as_str());
+        self.is_root() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+impl Default for PathPrefix {
+    fn default() -> Self {
+        Self("/".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_stands_for_one_label() {
+        let pattern = |text: &str| text.parse::<HostPattern>().expect("valid");
+        let wildcard = pattern("*.shop.example");
+        assert!(wildcard.covers("a.shop.example") && wildcard.covers("*.shop.example"));
+        assert!(!wildcard.covers("shop.example") && !wildcard.covers("a.b.shop.example"));
+        assert!(!pattern("a.shop.example").covers("*.shop.example") && !pattern("shop").covers("other"));
+        assert!(
+            pattern("a.shop.example").overlaps(&wildcard) && !pattern("shop.example").overlaps(&wildcard)
+        );
+        for bad in ["*", "*.example", "a.*.example", "a*.shop.example", "*.Shop.example", "*.10.0.1"] {
+            assert!(bad.parse::<HostPattern>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_matches_whole_segments() {
+        let api: PathPrefix = "/api/v1".parse().expect("valid");
+        assert!(api.matches("/api/v1") && api.matches("/api/v1/") && api.matches("/api/v1/users"));
+        assert!(!api.matches("/api/v10") && !api.matches("/api") && !api.matches("/API/v1"));
+        assert!(PathPrefix::default().matches("/anything"));
+        for bad in ["", "api", "/api/", "//api", "/a/../b", "/api/*", "/a%2fb", "/a?b"] {
+            assert!(bad.parse::<PathPrefix>().is_err(), "{bad}");
+        }
+    }
+}
