@@ -15,13 +15,13 @@
 //! A target on trial gets exactly one connection while the others avoid it. So a backend that drops packets costs one
 //! client a connect timeout, not all of them.
 
-use crate::routing_table::{RouteCounters, Table};
+use crate::{http::pool::Pool, routing_table::{RouteCounters, Table}};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::{Relaxed, SeqCst}},
     },
 };
 use tokio::sync::Notify;
@@ -87,6 +87,9 @@ impl Backends {
         let known: BTreeSet<InstanceId> = self.retired.iter().copied().collect();
         let retired = self.instances.keys().filter(|id| !used.contains(id) && !known.contains(id));
         self.retired.extend(retired);
+        for (id, counters) in &self.instances {
+            counters.is_retired.store(!used.contains(id), SeqCst);
+        }
         let mut excess = self.retired.len().saturating_sub(limits::EDGE_RETIRED);
         let instances = &mut self.instances;
         self.retired.retain(|instance| {
@@ -137,7 +140,9 @@ pub struct InstanceCounters {
     pub closed_first: AtomicU64,
     /// Connection attempts that failed or timed out.
     pub refused: AtomicU64,
-    /// Notified when `open` falls to zero: the instance may have drained.
+    /// Whether it has left the plan.
+    is_retired: AtomicBool,
+    /// Notified when `open` of a retired instance falls to zero: it has drained.
     changed: Arc<Notify>,
 }
 
@@ -152,17 +157,18 @@ impl InstanceCounters {
             closed: zero(),
             closed_first: zero(),
             refused: zero(),
+            is_retired: AtomicBool::new(false),
             changed,
         }
     }
 
     /// Connections open now.
     pub fn open(&self) -> u64 {
-        self.open.load(Relaxed)
+        self.open.load(SeqCst)
     }
 }
 
-/// A connection to an instance, counted as open until this is dropped.
+/// A connection to an instance, or a request of an HTTP route, counted as open until this is dropped.
 #[derive(Debug)]
 pub struct OpenConnection(Arc<InstanceCounters>);
 
@@ -174,6 +180,11 @@ impl OpenConnection {
         Self(counters)
     }
 
+    /// Its instance.
+    pub fn instance(&self) -> InstanceId {
+        self.0.instance
+    }
+
     /// Counts that the backend ended this connection before the client did.
     pub fn backend_closed_first(&self) {
         self.0.closed_first.fetch_add(1, Relaxed);
@@ -183,7 +194,8 @@ impl OpenConnection {
 impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.0.closed.fetch_add(1, Relaxed);
-        if self.0.open.fetch_sub(1, Relaxed) == 1 {
+        // If this misses the flag, the lease that follows the new plan sees the count.
+        if self.0.open.fetch_sub(1, SeqCst) == 1 && self.0.is_retired.load(SeqCst) {
             self.0.changed.notify_one();
         }
     }
@@ -196,6 +208,8 @@ pub struct Target {
     pub address: SocketAddr,
     /// The counters of its instance.
     pub counters: Arc<InstanceCounters>,
+    /// Connections that HTTP routes keep to it.
+    pub pool: Pool,
     /// The end of its ejection, in the clock of [`crate::active_table::ActiveTable::now_ms`]. 0: it is healthy.
     ejected_until: AtomicU64,
 }
@@ -214,7 +228,7 @@ pub enum Admission {
 impl Target {
     /// A healthy target.
     pub fn new(address: SocketAddr, counters: Arc<InstanceCounters>) -> Self {
-        Self { address, counters, ejected_until: AtomicU64::new(0) }
+        Self { address, counters, pool: Pool::default(), ejected_until: AtomicU64::new(0) }
     }
 
     /// Whether to try it now. Only one caller gets `Trial`, and it must try the target.

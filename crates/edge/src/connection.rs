@@ -2,31 +2,33 @@
 //!
 //! ```text
 //!   accepted ─► ClientHello (TLS only) ─► take table ─► try backends ─► release table ─► relay
-//!                  │ invalid, too slow      │ no route      │ all refuse
-//!                  ▼                        ▼               ▼
-//!                closed                   closed          closed
+//!                  │ invalid, too slow      │    │ no route  │ all refuse
+//!                  ▼                        ▼    ▼           ▼
+//!                closed             HTTP route   closed    closed
 //! ```
 //!
 //! The table is taken only when the name is known, so a slow client does not delay the acknowledgement of plans; see
 //! [`crate::active_table`].
 
 use crate::{
-    backend::{Admission, OpenConnection, Target},
+    backend::OpenConnection,
+    certificates::ACME_PROTOCOL,
     client_hello,
+    connect::{self, Candidates},
     edge::Shared,
+    http, postgres,
     relay::{Side, relay},
-    routing_table::{Route, Table},
+    routing_table::{Named, Route},
 };
 use std::{
     cell::RefCell,
     io,
-    net::{IpAddr, SocketAddr},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 use tokio::{
-    net::{TcpSocket, TcpStream},
-    time::{Instant, timeout, timeout_at},
+    net::TcpStream,
+    time::{Instant, timeout},
 };
 use types::{HostName, limits, manifest::ProxyProtocol, proxy_header};
 
@@ -37,6 +39,8 @@ pub enum Source {
     Tls,
     /// The port of one TCP route.
     Tcp(u16),
+    /// The listener for plain HTTP.
+    Http,
 }
 
 /// How a connection ended: the `result` label of the metrics.
@@ -66,11 +70,15 @@ pub enum Outcome {
     BackendsFailed,
     /// Closed because the edge stopped.
     Stopped,
+    /// The TLS handshake of an HTTP route failed, as it does while the host has no certificate.
+    HandshakeFailed,
+    /// The edge has served HTTP on it.
+    HttpClosed,
 }
 
 impl Outcome {
     /// All outcomes, in the order of the metrics.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::ClientClosed,
         Self::BackendClosed,
         Self::OverBound,
@@ -83,6 +91,8 @@ impl Outcome {
         Self::NoBackend,
         Self::BackendsFailed,
         Self::Stopped,
+        Self::HandshakeFailed,
+        Self::HttpClosed,
     ];
 
     /// The value in the metrics.
@@ -100,6 +110,8 @@ impl Outcome {
             Self::NoBackend => "no_backend",
             Self::BackendsFailed => "backends_failed",
             Self::Stopped => "stopped",
+            Self::HandshakeFailed => "handshake_failed",
+            Self::HttpClosed => "http_closed",
         }
     }
 }
@@ -109,153 +121,137 @@ thread_local! {
     static CHUNK: RefCell<[u8; limits::CLIENT_HELLO]> = const { RefCell::new([0; limits::CLIENT_HELLO]) };
 }
 
+/// The beginning of a TLS connection.
+struct Hello {
+    name: HostName,
+    /// All bytes that were read of the handshake.
+    bytes: Vec<u8>,
+    /// Whether the client has asked for TLS in PostgreSQL's way.
+    is_postgres: bool,
+}
+
+/// A connection to a backend.
+struct Connected {
+    stream: TcpStream,
+    open: OpenConnection,
+    proxy_protocol: ProxyProtocol,
+}
+
 /// Serves one accepted connection until it ends.
-pub async fn serve(shared: &Shared, source: Source, client: TcpStream) -> Outcome {
-    let (name, first_bytes) = match source {
-        Source::Tcp(_) => (None, Vec::new()),
-        Source::Tls => match timeout(shared.config.hello_wait, read_hello(&client)).await {
+pub async fn serve(shared: &Arc<Shared>, source: Source, mut client: TcpStream) -> Outcome {
+    // The futures of HTTP are boxed, so that other connections do not have their size.
+    let hello = match source {
+        Source::Http => return Box::pin(http::serve_plain(shared, client)).await,
+        Source::Tcp(_) => None,
+        Source::Tls => match timeout(shared.config.hello_wait, read_hello(&mut client)).await {
             Err(_) => return Outcome::HelloTooSlow,
             Ok(Err(outcome)) => return outcome,
-            Ok(Ok((name, raw))) => (Some(name), raw),
+            Ok(Ok(hello)) => Some(hello),
         },
     };
-    let (backend, open, proxy_protocol) = match find_backend(shared, source, name.as_ref()).await {
-        Ok(found) => found,
-        Err(outcome) => return outcome,
+    // Held until the connection is counted as open: `acked_means_unused` depends on it.
+    let table = shared.active.table();
+    let named = match (&hello, source) {
+        (Some(hello), _) if is_validation(shared, hello) => None,
+        (Some(hello), _) => match table.by_name(&hello.name) {
+            Some(Named::Passthrough(route)) => Some(route),
+            Some(Named::Http(_)) if !hello.is_postgres => None,
+            _ => return Outcome::NoRoute,
+        },
+        (None, Source::Tcp(port)) => table.by_port(port),
+        (None, _) => None,
     };
-    let first_bytes = match proxy_protocol {
-        ProxyProtocol::Off => first_bytes,
+    let Some(route) = named else {
+        drop(table);
+        let Some(Hello { name, bytes, .. }) = hello else { return Outcome::NoRoute };
+        return Box::pin(http::serve_tls(shared, client, name, bytes)).await;
+    };
+    let connected = connect_any(shared, route).await;
+    let counter = if connected.is_ok() { &route.counters.carried } else { &route.counters.closed };
+    counter.fetch_add(1, Relaxed);
+    drop(table);
+    match connected {
+        Ok(backend) => pass_through(shared, client, backend, hello).await,
+        Err(outcome) => outcome,
+    }
+}
+
+/// Whether a CA validates a challenge of ours. The name may still have a `tls` route that an HTTP route is to replace.
+fn is_validation(shared: &Shared, hello: &Hello) -> bool {
+    shared.certificates.challenge(hello.name.as_str()).is_some()
+        && hello.bytes.windows(ACME_PROTOCOL.len()).any(|bytes| bytes == ACME_PROTOCOL)
+}
+
+async fn pass_through(shared: &Shared, mut client: TcpStream, mut backend: Connected, hello: Option<Hello>) -> Outcome {
+    let mut first_bytes = match backend.proxy_protocol {
+        ProxyProtocol::Off => Vec::new(),
         version => match (client.peer_addr(), client.local_addr()) {
-            (Ok(from), Ok(to)) if version == ProxyProtocol::V1 => {
-                [proxy_header::header_v1(from, to), first_bytes].concat()
-            }
-            (Ok(from), Ok(to)) => [proxy_header::header(from, to), first_bytes].concat(),
+            (Ok(from), Ok(to)) if version == ProxyProtocol::V1 => proxy_header::header_v1(from, to),
+            (Ok(from), Ok(to)) => proxy_header::header(from, to),
             // A header needs both addresses. The socket has none any more.
             _ => return Outcome::ClientLeft,
         },
     };
-    match relay(&client, &backend, first_bytes, shared.config.half_closed_wait).await {
+    if let Some(hello) = hello {
+        if hello.is_postgres {
+            let asked = postgres::connect(&mut backend.stream, &first_bytes);
+            let Ok(Some(())) = Box::pin(timeout(shared.config.hello_wait, asked)).await else {
+                return Outcome::BackendsFailed;
+            };
+            first_bytes.clear();
+        }
+        first_bytes = if first_bytes.is_empty() { hello.bytes } else { [first_bytes, hello.bytes].concat() };
+    }
+    match relay(&mut client, &mut backend.stream, first_bytes, shared.config.half_closed_wait).await {
         Side::Client => Outcome::ClientClosed,
         Side::Backend => {
-            open.backend_closed_first();
+            backend.open.backend_closed_first();
             Outcome::BackendClosed
         }
     }
 }
 
-/// Reads until the server name is known. Returns it and all bytes that were read.
-async fn read_hello(client: &TcpStream) -> Result<(HostName, Vec<u8>), Outcome> {
-    let mut reader = client_hello::Reader::default();
+/// Reads until the server name is known.
+async fn read_hello(client: &mut TcpStream) -> Result<Hello, Outcome> {
+    let (mut reader, mut is_postgres) = (client_hello::Reader::default(), false);
     loop {
         client.readable().await.map_err(|_| Outcome::ClientLeft)?;
+        let mut of_postgres = None;
         let fed = CHUNK.with_borrow_mut(|chunk| {
-            let count = match client.try_read(&mut chunk[..reader.room()]) {
+            let bytes = match client.try_read(&mut chunk[..reader.room()]) {
                 Ok(0) => return Err(Outcome::ClientLeft),
-                Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                Ok(count) => &chunk[..count],
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => &[],
                 Err(_) => return Err(Outcome::ClientLeft),
             };
-            reader.feed(&chunk[..count]).map_err(|error| match error {
+            if !is_postgres && reader.room() == limits::CLIENT_HELLO && postgres::begins(bytes) {
+                of_postgres = Some(bytes.to_vec());
+                return Ok(client_hello::Progress::Incomplete);
+            }
+            reader.feed(bytes).map_err(|error| match error {
                 client_hello::Error::NotTls | client_hello::Error::Malformed => Outcome::NotTls,
                 client_hello::Error::NoName | client_hello::Error::BadName => Outcome::NoName,
                 client_hello::Error::TooLong => Outcome::HelloTooLong,
             })
         })?;
+        if let Some(first) = of_postgres {
+            Box::pin(postgres::accept(client, &first)).await.ok_or(Outcome::NotTls)?;
+            is_postgres = true;
+        }
         if let client_hello::Progress::Name(name) = fed {
-            return Ok((name, reader.into_raw()));
+            return Ok(Hello { name, bytes: reader.into_raw(), is_postgres });
         }
     }
 }
 
-/// Connects to a backend of the route with this name or port.
-///
-/// Holds the table until the connection is counted as open: `acked_means_unused` depends on it.
-async fn find_backend(
-    shared: &Shared,
-    source: Source,
-    name: Option<&HostName>,
-) -> Result<(TcpStream, OpenConnection, ProxyProtocol), Outcome> {
-    let table: Arc<Table> = shared.active.table();
-    let route = match source {
-        Source::Tls => name.and_then(|name| table.by_name(name)),
-        Source::Tcp(port) => table.by_port(port),
-    };
-    let route = route.ok_or(Outcome::NoRoute)?;
-    let found = match route.backends.is_empty() {
-        true => Err(Outcome::NoBackend),
-        false => connect_any(shared, route).await.ok_or(Outcome::BackendsFailed),
-    };
-    let counter = if found.is_ok() { &route.counters.carried } else { &route.counters.closed };
-    counter.fetch_add(1, Relaxed);
-    found
-}
-
-/// Tries each backend of the route once: in turn those that are healthy or on trial, then the ejected ones.
-async fn connect_any(shared: &Shared, route: &Route) -> Option<(TcpStream, OpenConnection, ProxyProtocol)> {
+/// Connects to the first backend of a route that accepts.
+async fn connect_any(shared: &Shared, route: &Route) -> Result<Connected, Outcome> {
     let deadline = Instant::now() + Duration::from(limits::EDGE_CONNECT_TOTAL);
-    let start = route.counters.next.fetch_add(1, Relaxed) % route.backends.len();
-    let (after, first) = route.backends.split_at(start);
-    let mut ejected = Vec::new();
-    for backend in first.iter().chain(after) {
-        if backend.target.admit(shared.active.now_ms()) == Admission::Ejected {
-            ejected.push(backend);
-        } else if let Some((stream, open)) = connect(shared, deadline, route, &backend.target).await {
-            return Some((stream, open, backend.proxy_protocol));
+    for backend in Candidates::new(shared, route) {
+        if let Some(stream) = connect::to(shared, deadline, route, &backend.target).await {
+            let open = OpenConnection::new(Arc::clone(&backend.target.counters));
+            return Ok(Connected { stream, open, proxy_protocol: backend.proxy_protocol });
         }
     }
-    for backend in ejected {
-        if let Some((stream, open)) = connect(shared, deadline, route, &backend.target).await {
-            return Some((stream, open, backend.proxy_protocol));
-        }
-    }
-    None
-}
-
-async fn connect(
-    shared: &Shared,
-    deadline: Instant,
-    route: &Route,
-    target: &Target,
-) -> Option<(TcpStream, OpenConnection)> {
-    if Instant::now() >= deadline {
-        return None;
-    }
-    let until = deadline.min(Instant::now() + shared.config.connect_wait);
-    let error = match timeout_at(until, dial(target.address)).await {
-        Ok(Ok(stream)) => {
-            if target.accepted() {
-                tracing::info!(instance = %target.counters.instance, address = %target.address, "backend re-admitted");
-            }
-            return Some((stream, OpenConnection::new(Arc::clone(&target.counters))));
-        }
-        Ok(Err(error)) => error,
-        Err(_) => io::Error::from(io::ErrorKind::TimedOut),
-    };
-    if is_local(&error) {
-        tracing::error!(address = %target.address, %error, "cannot make connections");
-        return None;
-    }
-    if target.refused(shared.active.now_ms()) {
-        shared.active.ejections.fetch_add(1, Relaxed);
-        tracing::warn!(
-            route = %route.id, instance = %target.counters.instance, address = %target.address, %error,
-            "backend ejected"
-        );
-    }
-    None
-}
-
-/// Whether this machine is the cause of a failed connect: it has no descriptor, port or memory left.
-fn is_local(error: &io::Error) -> bool {
-    let local = [libc::EMFILE, libc::ENFILE, libc::EADDRNOTAVAIL, libc::ENOBUFS, libc::ENOMEM];
-    error.raw_os_error().is_some_and(|code| local.contains(&code))
-}
-
-async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = match address.ip() {
-        IpAddr::V4(_) => TcpSocket::new_v4()?,
-        IpAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    crate::listener::set_stream_options(&socket2::SockRef::from(&socket))?;
-    socket.connect(address).await
+    Err(if route.backends.is_empty() { Outcome::NoBackend } else { Outcome::BackendsFailed })
 }

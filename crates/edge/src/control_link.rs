@@ -3,8 +3,9 @@
 use api::{ClientError, LeaseAnswer};
 use futures_util::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream::BoxStream};
 use types::{
+    Digest,
     history::Held,
-    plan::{EdgePlan, Lease},
+    plan::{CertifiedKey, EdgePlan, Lease},
 };
 
 /// Plans as they arrive.
@@ -17,6 +18,9 @@ pub trait ControlLink: Send + Sync + 'static {
 
     /// Reports the state of the edge. The answer has the newest generation and the reserved ports.
     fn renew(&self, lease: Lease) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>>;
+
+    /// Fetches certificates of the plan with their keys. Unknown ones are left out.
+    fn certificates(&self, fingerprints: Vec<Digest>) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>>;
 }
 
 impl ControlLink for api::NodeClient {
@@ -26,5 +30,9 @@ impl ControlLink for api::NodeClient {
 
     fn renew(&self, lease: Lease) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
         async move { Self::renew(self, &lease).await }.boxed()
+    }
+
+    fn certificates(&self, fingerprints: Vec<Digest>) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
+        async move { Self::certificates(self, &fingerprints).await }.boxed()
     }
 }

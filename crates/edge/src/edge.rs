@@ -1,7 +1,9 @@
 //! Starts, runs and stops an edge.
 
 use crate::{
+    access_log::AccessLog,
     active_table::ActiveTable,
+    certificates::{Certificates, store::Store},
     connection::Source,
     control_link::ControlLink,
     listener,
@@ -10,7 +12,8 @@ use crate::{
     plan_store::{self, PlanStore},
     ports::Ports,
 };
-use rt::Disk;
+use parking_lot::Mutex;
+use rt::{Disk, OsRandom, Random, SimRandom};
 use std::{
     collections::BTreeSet,
     io,
@@ -53,6 +56,12 @@ pub struct Config {
     pub connect_wait: Duration,
     /// How long a client may be idle after its backend has closed the connection.
     pub half_closed_wait: Duration,
+    /// The timeout for the TLS handshake of an HTTP route, and for the head of a request.
+    pub head_wait: Duration,
+    /// How long a connection of an HTTP route stays open without a request.
+    pub keepalive: Duration,
+    /// How long a client may accept nothing of a response.
+    pub send_wait: Duration,
     /// How long open connections may go on after the stop.
     pub drain_wait: Duration,
     /// Whether the next edge of this node may start during that time. Then only the next one renews leases.
@@ -73,6 +82,9 @@ impl Config {
             hello_wait: limits::CLIENT_HELLO_WAIT.into(),
             connect_wait: limits::BACKEND_CONNECT.into(),
             half_closed_wait: limits::EDGE_HALF_CLOSED.into(),
+            head_wait: limits::HTTP_HEAD_WAIT.into(),
+            keepalive: limits::HTTP_KEEPALIVE.into(),
+            send_wait: limits::HTTP_SEND_WAIT.into(),
             drain_wait: limits::EDGE_DRAIN.into(),
             successor: false,
         }
@@ -106,11 +118,20 @@ pub(crate) struct Shared {
     pub connections: TaskTracker,
     /// The tasks that accept connections. Each may add connections until it has ended.
     pub acceptors: TaskTracker,
+    /// Cancelled when the edge begins to stop.
+    pub accepting: CancellationToken,
     /// Closes the connections that are still open at the end of the drain.
     pub abort: CancellationToken,
     pub ports: Ports,
     pub tls_address: Option<SocketAddr>,
     pub metrics_address: OnceLock<SocketAddr>,
+    /// The address for plain HTTP, or why it is not listened on; `None` while it is not needed.
+    pub http_listener: Mutex<Option<Result<SocketAddr, String>>>,
+    pub certificates: Arc<Certificates>,
+    pub tls: Arc<rustls::ServerConfig>,
+    /// Request ids must differ, and need not be secret.
+    pub request_ids: SimRandom,
+    pub access_log: AccessLog,
 }
 
 impl Shared {
@@ -126,7 +147,7 @@ pub struct Edge {
     follower: Follower,
     tls: Option<TcpListener>,
     link: Option<Arc<dyn ControlLink>>,
-    accepting: CancellationToken,
+    certificates: Store,
 }
 
 /// A view of a running edge.
@@ -134,7 +155,7 @@ pub struct Edge {
 pub struct Handle(Arc<Shared>);
 
 impl Edge {
-    /// Applies the stored plan and binds the listener for TLS. Must be called within a tokio runtime. No connection is
+    /// Applies the stored plan and certificates, and binds the listener for TLS. Must be called within a tokio runtime. No connection is
     /// accepted before [`Edge::run`].
     ///
     /// # Errors
@@ -144,7 +165,9 @@ impl Edge {
         disk: Arc<dyn Disk>,
         link: Option<Arc<dyn ControlLink>>,
     ) -> Result<Self, StartError> {
-        let store = PlanStore::open(disk, &config.data_dir)?;
+        let store = PlanStore::open(Arc::clone(&disk), &config.data_dir)?;
+        let served = Arc::<Certificates>::default();
+        let certificates = Store::open(disk, &config.data_dir, Arc::clone(&served));
         raise_open_files(config.max_connections);
         let tls = match config.listen_tls {
             None => None,
@@ -165,11 +188,16 @@ impl Edge {
             ports: Ports::new(own, store.reserved().clone()),
             tls_address,
             metrics_address: OnceLock::new(),
+            accepting: CancellationToken::new(),
+            http_listener: Mutex::default(),
+            tls: served.tls_config(),
+            certificates: served,
+            request_ids: SimRandom::new(OsRandom.u128() as u64),
+            access_log: AccessLog::new(),
             config,
         });
-        let accepting = CancellationToken::new();
-        let follower = Follower::new(Arc::clone(&shared), store, accepting.clone());
-        Ok(Self { shared, follower, tls, link, accepting })
+        let follower = Follower::new(Arc::clone(&shared), store);
+        Ok(Self { shared, follower, tls, link, certificates })
     }
 
     /// A view of this edge that outlives [`Edge::run`].
@@ -181,7 +209,8 @@ impl Edge {
     /// longer than [`Config::drain_wait`]. Leases are renewed until the end, so that the control plane knows which
     /// instances still have connections, unless the next edge of this node does that.
     pub async fn run(self, shutdown: CancellationToken) {
-        let Self { shared, mut follower, tls, link, accepting } = self;
+        let Self { shared, mut follower, tls, link, certificates } = self;
+        let accepting = shared.accepting.clone();
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         // Ends all tasks also if this future is dropped.
@@ -199,6 +228,7 @@ impl Edge {
             let renew =
                 plan_follower::renew_lease(Arc::clone(&shared), Arc::clone(&link), Arc::clone(&reopen));
             tasks.spawn(stop.clone().run_until_cancelled_owned(renew));
+            tasks.spawn(stop.clone().run_until_cancelled_owned(certificates.run(Arc::clone(&link))));
             tasks.spawn(stop.clone().run_until_cancelled_owned(follower.run(link, reopen)));
         }
         shutdown.cancelled().await;
@@ -240,6 +270,11 @@ impl Handle {
     /// The address for TLS connections.
     pub fn tls_address(&self) -> Option<SocketAddr> {
         self.0.tls_address
+    }
+
+    /// The address for plain HTTP, while it is bound.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.0.http_listener.lock().clone()?.ok()
     }
 
     /// The address of the metrics, once it is bound.

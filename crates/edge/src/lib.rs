@@ -1,12 +1,12 @@
-//! The edge: a layer-4 proxy.
+//! The edge: the proxy in front of all apps.
 //!
-//! It routes TLS connections by the server name in their ClientHello and does not decrypt them: it has no keys. Each
-//! TCP route has its own port. Routes and backends come from a numbered plan, which is stored on disk, so the edge also
-//! works without the control plane.
+//! For HTTP routes it ends TLS and routes each request ([`http`]). Other TLS connections are routed by the server name in
+//! their ClientHello and not decrypted. Each TCP route has its own port. Routes and backends come from a numbered plan,
+//! which is stored on disk like the [`certificates`], so the edge also works without the control plane.
 //!
 //! Invariants:
-//! - `no_cross_env_route`: a connection never reaches an environment that does not own its name or port. There is no
-//!   default backend ([`routing_table`]).
+//! - `no_cross_env_route`: a connection or request never reaches an environment that does not own its name or port.
+//!   There is no default backend ([`routing_table`]).
 //! - `generation_never_falls`, and a plan is stored before it is applied ([`plan_store`]).
 //! - `acked_means_unused`: after a generation is acknowledged, no new connection goes to a backend that is not in its
 //!   plan ([`active_table`]). The lease lists instances that still have open connections.
@@ -20,17 +20,22 @@
 //!                      lease ◄── acknowledged, draining    listener
 //! ```
 
+mod access_log;
 mod active_table;
 mod backend;
+mod certificates;
 mod client_hello;
+mod connect;
 mod connection;
 mod control_link;
 mod edge;
+mod http;
 mod listener;
 mod metrics;
 mod plan_follower;
 mod plan_store;
 mod ports;
+mod postgres;
 mod relay;
 mod routing_table;
 

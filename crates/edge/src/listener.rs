@@ -15,20 +15,19 @@ use tokio_util::sync::CancellationToken;
 use types::limits;
 
 /// How long a connection may be idle before TCP checks whether the peer is still there.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 /// The wait after an accept that failed because descriptors or memory are used up.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
-/// Sets the options of all connections. Accepted ones inherit them from their listener.
-pub fn set_stream_options(socket: &SockRef<'_>) -> io::Result<()> {
-    let keepalive = TcpKeepalive::new()
-        .with_time(KEEPALIVE_IDLE)
-        .with_interval(KEEPALIVE_INTERVAL)
-        .with_retries(KEEPALIVE_PROBES);
-    socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&keepalive)
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_PROBES);
+
+/// Lets TCP notice that a backend is gone.
+pub fn set_keepalive(stream: &TcpStream) {
+    // This fails only if the connection is broken, which its next use shows.
+    let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
 }
 
 /// Listens on an address. `[::]` includes IPv4.
@@ -39,7 +38,9 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         socket.set_only_v6(!v6.ip().is_unspecified())?;
     }
     socket.set_reuse_address(true)?;
-    set_stream_options(&SockRef::from(&socket))?;
+    // Accepted connections inherit these two.
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&KEEPALIVE)?;
     // The firewall lets instances on this machine connect to sockets with this mark. Setting it needs CAP_NET_ADMIN.
     if let Err(error) = socket.set_mark(limits::EDGE_MARK) {
         tracing::debug!(%address, %error, "instances on this machine cannot connect here");
@@ -49,12 +50,12 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Binds an address, and retries until that works or `stop` is cancelled.
-pub async fn bind_with_retries(address: SocketAddr, stop: &CancellationToken) -> Option<TcpListener> {
+/// Binds an address, and retries until that works or `stop` is cancelled. `failed` gets each error.
+pub async fn bind_with_retries(address: SocketAddr, stop: &CancellationToken, failed: impl Fn(&io::Error)) -> Option<TcpListener> {
     let mut backoff = Backoff::link();
     let bound = stop.run_until_cancelled(async {
         loop {
-            match bind(address) {
+            match bind(address).inspect_err(&failed) {
                 Ok(listener) => return listener,
                 Err(error) if backoff.is_new() => {
                     tracing::error!(%address, %error, "cannot listen; trying again until it works");
@@ -71,10 +72,11 @@ pub async fn bind_with_retries(address: SocketAddr, stop: &CancellationToken) ->
 
 /// Accepts connections until `stop`. Open ones continue after that.
 pub async fn accept(shared: Arc<Shared>, listener: TcpListener, source: Source, stop: CancellationToken) {
+    let mut stopped = std::pin::pin!(stop.cancelled());
     loop {
         let accepted = tokio::select! {
             biased;
-            () = stop.cancelled() => break,
+            () = &mut stopped => break,
             accepted = listener.accept() => accepted,
         };
         match accepted {
@@ -121,6 +123,7 @@ fn serve(shared: &Arc<Shared>, source: Source, stream: TcpStream) {
     shared.connections.spawn(async move {
         let shared = owned;
         let outcome = tokio::select! {
+            biased;
             outcome = connection::serve(&shared, source, stream) => outcome,
             () = shared.abort.cancelled() => Outcome::Stopped,
         };

@@ -11,6 +11,7 @@ use crate::{
     listener,
     routing_table::{Route, Table},
 };
+use parking_lot::Mutex;
 use rt::metrics::Page;
 use std::{
     net::SocketAddr,
@@ -20,13 +21,21 @@ use std::{
     },
 };
 use tokio_util::sync::CancellationToken;
-use types::limits;
+use types::{limits, manifest::RouteMode};
+
+/// The status codes of requests that get no route.
+const REFUSALS: [u16; 4] = [400, 404, 421, 501];
 
 /// The counters of the whole edge.
 #[derive(Debug, Default)]
 pub struct Meter {
     accepted_tls: AtomicU64,
     accepted_tcp: AtomicU64,
+    accepted_http: AtomicU64,
+    /// Requests that got no route, by the places of their status in [`REFUSALS`].
+    refused: [AtomicU64; REFUSALS.len()],
+    /// The second of the last report of a failed request, and the reports in that second.
+    reports: Mutex<(u64, u64)>,
     ended: [AtomicU64; Outcome::ALL.len()],
     /// Plans put in effect.
     pub plans: AtomicU64,
@@ -48,8 +57,23 @@ impl Meter {
         let counter = match source {
             Source::Tls => &self.accepted_tls,
             Source::Tcp(_) => &self.accepted_tcp,
+            Source::Http => &self.accepted_http,
         };
         counter.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a request that got no route.
+    pub fn refused(&self, status: u16) {
+        if let Some(place) = REFUSALS.iter().position(|known| *known == status) {
+            self.refused[place].fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Whether one more failed request may be written to the log.
+    pub fn may_report(&self, now_ms: u64) -> bool {
+        let mut reports = self.reports.lock();
+        *reports = (now_ms / 1000, if reports.0 == now_ms / 1000 { reports.1 + 1 } else { 1 });
+        reports.1 <= limits::HTTP_REPORTS
     }
 
     /// Counts a connection that has ended.
@@ -65,7 +89,7 @@ impl Meter {
 
 /// Serves the metrics on an address until `stop`.
 pub async fn serve(shared: Arc<Shared>, address: SocketAddr, stop: CancellationToken) {
-    let Some(listener) = listener::bind_with_retries(address, &stop).await else { return };
+    let Some(listener) = listener::bind_with_retries(address, &stop, |_| ()).await else { return };
     if let Ok(bound) = listener.local_addr() {
         // Set once: this task is the only one that binds.
         let _ = shared.metrics_address.set(bound);
@@ -77,7 +101,7 @@ pub async fn serve(shared: Arc<Shared>, address: SocketAddr, stop: CancellationT
 pub fn render(shared: &Shared) -> String {
     let (mut page, meter) = (Page::new("holdfast_edge", None), &shared.meter);
     let read = |counter: &AtomicU64| counter.load(Relaxed);
-    let accepted = [("tls", read(&meter.accepted_tls)), ("tcp", read(&meter.accepted_tcp))];
+    let accepted = [("tls", read(&meter.accepted_tls)), ("tcp", read(&meter.accepted_tcp)), ("http", read(&meter.accepted_http))];
     page.by(("accepted_total", "counter", "Connections accepted, by listener."), "listener", accepted);
     let ended = Outcome::ALL.map(|outcome| (outcome.as_str(), meter.count(outcome)));
     page.by(
@@ -103,6 +127,7 @@ pub fn render(shared: &Shared) -> String {
     let help = "Since the control plane answered; since the start if it never did.";
     page.gauge("control_age_seconds", help, silent_ms as f64 / 1000.0);
     routes(&mut page, &table);
+    http(&mut page, shared, &table);
     drop(table);
     instances(&mut page, shared);
     page.into_text()
@@ -127,6 +152,30 @@ fn routes(page: &mut Page, table: &Table) {
     add("route_connections_total", "counter", help, |route| route.counters.carried.load(Relaxed));
     let help = "Connections closed for want of a backend that accepts.";
     add("route_closed_total", "counter", help, |route| route.counters.closed.load(Relaxed));
+}
+
+fn http(page: &mut Page, shared: &Shared, table: &Table) {
+    page.gauge("certificates", "Hosts that have a certificate.", shared.certificates.count());
+    page.counter("access_log_dropped_total", "Lines of access logs that were not delivered.", shared.access_log.dropped());
+    let refused = REFUSALS.iter().zip(&shared.meter.refused).map(|(status, count)| (status, count.load(Relaxed)));
+    page.by(("http_unrouted_total", "counter", "Requests that got no route, by status."), "status", refused);
+    let routes = table.routes().into_iter().filter(|route| route.matches.mode() == RouteMode::Http);
+    let named = |route: &'_ Route| (route.id.to_string(), route.matches.to_string(), Arc::clone(&route.counters));
+    let routes: Vec<_> = routes.take(limits::EDGE_ROUTES_SHOWN).map(named).collect();
+    page.head("http_requests_total", "counter", "Requests of an HTTP route, by the class of their status.");
+    for (id, host, counters) in &routes {
+        for (class, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].iter().zip(&counters.responses) {
+            page.line("http_requests_total", &[("route", id), ("host", host), ("class", class)], count.load(Relaxed));
+        }
+    }
+    page.head("http_requests_in_progress", "gauge", "Requests and WebSockets of an HTTP route in progress.");
+    for (id, host, counters) in &routes {
+        page.line("http_requests_in_progress", &[("route", id), ("host", host)], counters.in_progress.load(Relaxed));
+    }
+    page.head("http_response_seconds", "histogram", "Time from the head of a request to that of its response.");
+    for (id, host, counters) in &routes {
+        page.histogram_lines("http_response_seconds", &[("route", id), ("host", host)], &counters.latency);
+    }
 }
 
 fn instances(page: &mut Page, shared: &Shared) {

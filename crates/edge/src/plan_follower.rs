@@ -27,7 +27,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use types::{
     limits,
-    plan::{EdgePlan, Lease, Listening, NodeRole},
+    plan::{EdgePlan, HttpListeners, Lease, Listening, NodeRole},
 };
 
 /// After so many leases in a row that were answered with a newer generation than the one held, the stream of plans is
@@ -40,18 +40,18 @@ pub struct Follower {
     store: Option<PlanStore>,
     /// The open ports of TCP routes. Cancelling a token closes the listener.
     ports: BTreeMap<u16, CancellationToken>,
-    /// Closes all listeners.
-    accepting: CancellationToken,
+    /// Closes the listener for plain HTTP, if it is wanted.
+    http: Option<CancellationToken>,
     /// The ports that servers reserve.
     reserved: watch::Receiver<BTreeSet<u16>>,
 }
 
 impl Follower {
     /// Applies the stored plan.
-    pub fn new(shared: Arc<Shared>, store: PlanStore, accepting: CancellationToken) -> Self {
+    pub fn new(shared: Arc<Shared>, store: PlanStore) -> Self {
         let held = store.held().cloned();
         let reserved = shared.ports.by_servers.subscribe();
-        let follower = Self { shared, store: Some(store), ports: BTreeMap::new(), accepting, reserved };
+        let follower = Self { shared, store: Some(store), ports: BTreeMap::new(), http: None, reserved };
         if let Some(plan) = held {
             follower.apply(&plan);
         }
@@ -69,13 +69,35 @@ impl Follower {
             keep
         });
         for port in wanted {
-            let (shared, accepting) = (&self.shared, &self.accepting);
+            let shared = &self.shared;
             self.ports.entry(port).or_insert_with(|| {
-                let stop = accepting.child_token();
+                let stop = shared.accepting.child_token();
                 shared.acceptors.spawn(listen_on(Arc::clone(shared), port, stop.clone()));
                 stop
             });
         }
+        self.open_http();
+    }
+
+    /// Listens for plain HTTP while there is an HTTP route, so that an edge without one leaves port 80 to others. A TCP
+    /// route that has the port keeps it.
+    fn open_http(&mut self) {
+        let shared = &self.shared;
+        let Some(address) = shared.config.listen_http else { return };
+        let is_needed = shared.active.table().has_http() || shared.certificates.has_challenges();
+        let is_taken = self.ports.contains_key(&address.port());
+        if is_needed && !is_taken {
+            self.http.get_or_insert_with(|| {
+                let stop = shared.accepting.child_token();
+                shared.acceptors.spawn(listen_for_http(Arc::clone(shared), address, stop.clone()));
+                stop
+            });
+            return;
+        }
+        if let Some(stop) = self.http.take() {
+            stop.cancel();
+        }
+        *shared.http_listener.lock() = is_needed.then(|| Err(without_http(address, &"a tcp route has the port")));
     }
 
     /// Receives plans until dropped.
@@ -165,6 +187,7 @@ impl Follower {
     }
 
     fn activate(&self, plan: &EdgePlan) {
+        self.shared.certificates.follow(plan);
         let left_out = self.shared.active.change(plan, &self.shared.ports.reserved());
         for part in &left_out {
             tracing::error!(generation = %plan.generation, "left out of the plan: {part}");
@@ -194,13 +217,35 @@ enum StreamError {
 async fn listen_on(shared: Arc<Shared>, port: u16, stop: CancellationToken) {
     let address = SocketAddr::new(shared.config.listen_tcp_address, port);
     shared.meter.ports_waiting.fetch_add(1, Relaxed);
-    let listener = listener::bind_with_retries(address, &stop).await;
+    let listener = listener::bind_with_retries(address, &stop, |_| ()).await;
     shared.meter.ports_waiting.fetch_sub(1, Relaxed);
     if let Some(listener) = listener {
         let _open = shared.ports.opened(port);
         listener::accept(Arc::clone(&shared), listener, Source::Tcp(port), stop).await;
         tracing::info!(%address, "no longer listening");
     }
+}
+
+async fn listen_for_http(shared: Arc<Shared>, address: SocketAddr, stop: CancellationToken) {
+    let note = |state| {
+        let mut noted = shared.http_listener.lock();
+        if !stop.is_cancelled() {
+            *noted = Some(state);
+        }
+    };
+    let failed = |error: &std::io::Error| note(Err(without_http(address, error)));
+    let Some(listener) = listener::bind_with_retries(address, &stop, failed).await else { return };
+    let bound = listener.local_addr().unwrap_or(address);
+    let _open = shared.ports.opened(bound.port());
+    note(Ok(bound));
+    listener::accept(Arc::clone(&shared), listener, Source::Http, stop).await;
+}
+
+fn without_http(address: SocketAddr, why: &dyn std::fmt::Display) -> String {
+    format!(
+        "cannot listen on {address}: {why}. HTTPS is served, but plain HTTP is not redirected; free the port, or name \
+         another address with --http-listen"
+    )
 }
 
 /// Renews the lease: regularly, and when its content has changed.
@@ -217,7 +262,9 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
             () = shared.active.changed() => false,
         };
         if due {
-            others = shared.ports.others();
+            // Reading the kernel's tables takes milliseconds, in which this thread would serve no connection.
+            let reader = Arc::clone(&shared);
+            others = tokio::task::spawn_blocking(move || reader.ports.others()).await.unwrap_or(others);
         }
         let lease = lease(&shared, &others);
         if !due && confirmed.as_ref() == Some(&lease) {
@@ -260,6 +307,15 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
 /// being opened either delays the acknowledgement or is counted.
 fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
     let generation = shared.active.acknowledged();
+    let plain = shared.http_listener.lock().clone();
+    let bound = plain.as_ref().and_then(|plain| plain.as_ref().ok()).copied();
+    let http = HttpListeners {
+        tls: shared.tls_address,
+        plain: bound.or(shared.config.listen_http),
+        plain_error: plain.and_then(Result::err),
+        certificate_error: shared.certificates.error(),
+    };
+    let own = shared.ports.own.iter().copied().chain(bound.map(|address| address.port())).collect();
     Lease {
         role: NodeRole::Edge,
         generation,
@@ -268,11 +324,7 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         running: Vec::new(),
         notes: BTreeMap::new(),
         draining: shared.active.draining(),
-        ports: Listening {
-            own: shared.ports.own.clone(),
-            others: others.clone(),
-            http: Some(Default::default()),
-        },
+        ports: Listening { own, others: others.clone(), http: Some(http) },
         images: None,
     }
 }

@@ -11,18 +11,20 @@
 //!   because a reset could destroy the backend's response on its way to the client;
 //! - it resets: the client gets a reset too, so that a truncated response never looks complete.
 
+use crate::listener::{KEEPALIVE_IDLE, set_keepalive};
 use std::{
     cell::RefCell,
     future::poll_fn,
     io,
     net::Shutdown,
-    pin::Pin,
+    pin::{Pin, pin},
     task::{Context, Poll, ready},
     time::Duration,
 };
 use tokio::{
+    io::{AsyncRead, ReadBuf},
     net::TcpStream,
-    time::{Instant, Sleep},
+    time::{Instant, Sleep, sleep},
 };
 
 /// Several segments per system call, but small enough for the processor's cache.
@@ -53,8 +55,8 @@ impl Side {
 /// Copies bytes in both directions until the connection ends. The backend gets `first_bytes` before the client's data.
 /// Returns which side ended the connection first.
 pub async fn relay(
-    client: &TcpStream,
-    backend: &TcpStream,
+    client: &mut TcpStream,
+    backend: &mut TcpStream,
     first_bytes: Vec<u8>,
     half_closed_wait: Duration,
 ) -> Side {
@@ -65,7 +67,17 @@ pub async fn relay(
         half_closed: None,
         half_closed_wait,
     };
-    poll_fn(|context| relay.poll(context, client, backend)).await;
+    // Most connections end before TCP would check their peer, and so save the four system calls that ask for it.
+    let mut young = pin!(Some(sleep(KEEPALIVE_IDLE)));
+    poll_fn(|context| {
+        let polled = relay.poll(context, client, backend);
+        if polled.is_pending() && young.as_mut().as_pin_mut().is_some_and(|young| young.poll(context).is_ready()) {
+            young.set(None);
+            set_keepalive(backend);
+        }
+        polled
+    })
+    .await;
     relay.first.unwrap_or(Side::Client)
 }
 
@@ -107,10 +119,10 @@ enum Stage {
 struct Broken;
 
 impl Relay {
-    fn poll(&mut self, context: &mut Context<'_>, client: &TcpStream, backend: &TcpStream) -> Poll<()> {
-        let down = self.down.poll(context, backend, client);
+    fn poll(&mut self, context: &mut Context<'_>, client: &mut TcpStream, backend: &mut TcpStream) -> Poll<()> {
+        let down = self.down.poll(context, backend, client, self.up.stage);
         self.first = self.first.or(self.down.ended_by);
-        let up = self.up.poll(context, client, backend);
+        let up = self.up.poll(context, client, backend, self.down.stage);
         self.first = self.first.or(self.up.ended_by);
         match (down, up) {
             (Poll::Ready(Err(Broken)), _) => {
@@ -131,14 +143,14 @@ impl Relay {
     fn poll_half_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let wait = self.half_closed_wait;
         let carried = self.up.carried;
-        let (sleep, before) =
-            self.half_closed.get_or_insert_with(|| (Box::pin(tokio::time::sleep(wait)), carried));
-        while sleep.as_mut().poll(context).is_ready() {
+        let (timer, before) =
+            self.half_closed.get_or_insert_with(|| (Box::pin(sleep(wait)), carried));
+        while timer.as_mut().poll(context).is_ready() {
             if *before == carried {
                 return Poll::Ready(());
             }
             *before = carried;
-            sleep.as_mut().reset(Instant::now() + wait);
+            timer.as_mut().reset(Instant::now() + wait);
         }
         Poll::Pending
     }
@@ -149,12 +161,13 @@ impl Direction {
         Self { source, stage: Stage::Flowing, pending, sent: 0, carried: 0, ended_by: None }
     }
 
-    /// Copies as much as possible now. Ready when this direction has ended.
+    /// Copies as much as possible now. Ready when this direction has ended. `other` is the stage of the opposite one.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
-        from: &TcpStream,
+        from: &mut TcpStream,
         to: &TcpStream,
+        other: Stage,
     ) -> Poll<Result<(), Broken>> {
         loop {
             if self.stage == Stage::Done {
@@ -165,8 +178,11 @@ impl Direction {
                 continue;
             }
             if self.stage == Stage::Ending {
-                // This fails if the other side has already gone. The other direction handles that.
-                let _ = socket2::SockRef::from(to).shutdown(Shutdown::Write);
+                // After the last direction both sockets are closed.
+                if other != Stage::Done {
+                    // This fails if the other side has already gone. The other direction handles that.
+                    let _ = socket2::SockRef::from(to).shutdown(Shutdown::Write);
+                }
                 self.stage = Stage::Done;
                 continue;
             }
@@ -201,14 +217,13 @@ impl Direction {
     fn poll_receive(
         &mut self,
         context: &mut Context<'_>,
-        from: &TcpStream,
+        from: &mut TcpStream,
         to: &TcpStream,
     ) -> Poll<Result<(), Broken>> {
-        if ready!(from.poll_read_ready(context)).is_err() {
-            return Poll::Ready(self.broken());
-        }
         SCRATCH.with_borrow_mut(|scratch| {
-            let read = match from.try_read(scratch) {
+            // Unlike `try_read`, this takes a short read as the end of the data, and does not ask the kernel again.
+            let mut buffer = ReadBuf::new(scratch);
+            let read = match ready!(Pin::new(from).poll_read(context, &mut buffer)).map(|()| buffer.filled().len()) {
                 Ok(0) if self.stage == Stage::Dropping => {
                     self.stage = Stage::Done;
                     return Poll::Ready(Ok(()));
@@ -219,7 +234,6 @@ impl Direction {
                     return Poll::Ready(Ok(()));
                 }
                 Ok(read) => read,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Ready(Ok(())),
                 Err(_) => return Poll::Ready(self.broken()),
             };
             if self.stage == Stage::Dropping {

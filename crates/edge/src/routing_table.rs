@@ -1,4 +1,4 @@
-//! The routes of one plan, indexed by server name and port.
+//! The routes of one plan, indexed by server name, host and path, and port.
 //!
 //! A table is built from a plan and never changed. Its invariants:
 //! - `no_cross_env_route`: a route has only backends of its own environment;
@@ -8,19 +8,20 @@
 //! Parts of the plan that break an invariant are left out and listed in [`Table::left_out`]. The rest is used.
 
 use crate::backend::{Backends, Target};
+use rt::metrics::Histogram;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize},
+        atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 use tokio::sync::Notify;
 use types::{
-    EnvId, Generation, HostName, InstanceId, RouteId,
+    EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
     history::Held,
-    manifest::ProxyProtocol,
+    manifest::{HttpOptions, HttpVersion, ProxyProtocol},
     plan::{Backend, EdgePlan, RouteMatch},
 };
 
@@ -33,10 +34,39 @@ pub struct Table {
     pub name: Held,
     /// Parts of the plan that are not used.
     pub left_out: Vec<LeftOut>,
-    tls: HashMap<HostName, Route>,
-    tcp: BTreeMap<u16, Route>,
+    routes: BTreeMap<RouteId, Arc<Route>>,
+    tls: HashMap<HostName, Arc<Route>>,
+    tcp: BTreeMap<u16, Arc<Route>>,
+    http: HashMap<HostPattern, Paths>,
+    /// HTTP routes of wildcards, by the name after `*.`.
+    wildcards: HashMap<String, Paths>,
     /// Notified when the table is dropped, that is, when no connection uses it any more.
     released: Arc<Notify>,
+}
+
+/// What serves a name.
+#[derive(Clone, Copy, Debug)]
+pub enum Named<'a> {
+    /// An app that has the certificate.
+    Passthrough(&'a Route),
+    /// The edge.
+    Http(&'a Paths),
+}
+
+/// The HTTP routes of one host, those with the longest prefix first.
+#[derive(Debug, Default)]
+pub struct Paths(Vec<(PathPrefix, Arc<Route>)>);
+
+impl Paths {
+    /// The route of a path.
+    pub fn by_path(&self, path: &str) -> Option<&Route> {
+        self.0.iter().find(|(prefix, _)| prefix.matches(path)).map(|(_, route)| &**route)
+    }
+
+    /// Whether the path of a request matters.
+    pub fn has_prefixes(&self) -> bool {
+        self.0.first().is_some_and(|(longest, _)| !longest.is_root())
+    }
 }
 
 /// One route and its backends.
@@ -44,6 +74,10 @@ pub struct Table {
 pub struct Route {
     /// Its id.
     pub id: RouteId,
+    /// What it matches.
+    pub matches: RouteMatch,
+    /// For an HTTP route: its limits and options.
+    pub options: HttpOptions,
     /// Its backends, all of the route's environment.
     pub backends: Vec<RouteBackend>,
     /// Its counters, shared with earlier and later tables.
@@ -59,6 +93,19 @@ pub struct RouteCounters {
     pub carried: AtomicU64,
     /// Connections closed because no backend accepted them.
     pub closed: AtomicU64,
+    /// Requests in progress.
+    pub in_progress: AtomicU32,
+    /// Responses with a status of 1xx to 5xx.
+    pub responses: [AtomicU64; 5],
+    /// The time from the head of a request to that of its response.
+    pub latency: Histogram,
+}
+
+impl RouteCounters {
+    /// Counts a response. A status above 599 counts as a server error (RFC 9110, 15).
+    pub fn count_response(&self, status: u16) {
+        self.responses[usize::from(status / 100).clamp(1, 5) - 1].fetch_add(1, Relaxed);
+    }
 }
 
 /// A backend of a route.
@@ -68,6 +115,8 @@ pub struct RouteBackend {
     pub target: Arc<Target>,
     /// Whether it gets the client's address. During a rollout this differs between releases.
     pub proxy_protocol: ProxyProtocol,
+    /// For an HTTP route: the version that it speaks.
+    pub version: HttpVersion,
 }
 
 /// A part of a plan that is not used because it breaks an invariant.
@@ -126,6 +175,9 @@ impl Table {
             generation: Generation::ZERO,
             name: Held::default(),
             left_out: Vec::new(),
+            routes: BTreeMap::new(),
+            http: HashMap::new(),
+            wildcards: HashMap::new(),
             tls: HashMap::new(),
             tcp: BTreeMap::new(),
             released,
@@ -142,6 +194,7 @@ impl Table {
         let mut table = Self::empty(released);
         table.generation = plan.generation;
         table.name = plan.name();
+        let mut taken = BTreeSet::new();
         for (id, route) in &plan.routes {
             if let RouteMatch::Tcp { listen } = route.matches
                 && reserved.contains(&listen)
@@ -149,12 +202,7 @@ impl Table {
                 table.left_out.push(LeftOut::Reserved { route: *id, listen });
                 continue;
             }
-            let taken = match &route.matches {
-                RouteMatch::Tls { host } => table.tls.contains_key(host),
-                RouteMatch::Tcp { listen } => table.tcp.contains_key(listen),
-                RouteMatch::Http { .. } => false,
-            };
-            if taken {
+            if !taken.insert(&route.matches) {
                 table.left_out.push(LeftOut::Duplicate { route: *id, matches: route.matches.clone() });
                 continue;
             }
@@ -168,26 +216,56 @@ impl Table {
             let of_route = |backend: &Backend| RouteBackend {
                 target: backends.target(backend),
                 proxy_protocol: backend.proxy_protocol.unwrap_or(route.proxy_protocol),
+                version: backend.version,
             };
             let own = own.into_iter().map(of_route).collect();
-            let built = Route { id: *id, backends: own, counters: backends.route(*id) };
-            match &route.matches {
-                RouteMatch::Tls { host } => drop(table.tls.insert(host.clone(), built)),
-                RouteMatch::Tcp { listen } => drop(table.tcp.insert(*listen, built)),
-                RouteMatch::Http { .. } => {}
-            }
+            let (matches, counters) = (route.matches.clone(), backends.route(*id));
+            table.insert(Arc::new(Route { id: *id, matches, options: route.http, backends: own, counters }));
         }
         table
     }
 
-    /// The route of a server name. There is no default route.
-    pub fn by_name(&self, name: &HostName) -> Option<&Route> {
-        self.tls.get(name)
+    fn insert(&mut self, route: Arc<Route>) {
+        self.routes.insert(route.id, Arc::clone(&route));
+        match route.matches.clone() {
+            RouteMatch::Tls { host } => drop(self.tls.insert(host, route)),
+            RouteMatch::Tcp { listen } => drop(self.tcp.insert(listen, route)),
+            RouteMatch::Http { host, path } => {
+                let paths = match host.wildcard_parent() {
+                    Some(parent) => self.wildcards.entry(parent.to_owned()).or_default(),
+                    None => self.http.entry(host).or_default(),
+                };
+                let place = paths.0.partition_point(|(other, _)| other.as_str().len() > path.as_str().len());
+                paths.0.insert(place, (path, route));
+            }
+        }
+    }
+
+    /// What serves a name: its own routes, else those of its wildcard. There is no default route.
+    ///
+    /// A name has both kinds while a deploy changes its mode. Then the `tls` route serves as long as it has a backend.
+    pub fn by_name(&self, name: &HostName) -> Option<Named<'_>> {
+        match (self.tls.get(name), self.http.get(name.as_str())) {
+            (Some(route), Some(paths)) if route.backends.is_empty() => Some(Named::Http(paths)),
+            (Some(route), _) => Some(Named::Passthrough(route)),
+            (None, Some(paths)) => Some(Named::Http(paths)),
+            (None, None) => self.wildcards.get(name.as_str().split_once('.')?.1).map(Named::Http),
+        }
+    }
+
+    /// The route with this id.
+    pub fn by_id(&self, id: RouteId) -> Option<&Route> {
+        self.routes.get(&id).map(Arc::as_ref)
+    }
+
+    /// Whether there is an HTTP route.
+    pub fn has_http(&self) -> bool {
+        !(self.http.is_empty() && self.wildcards.is_empty())
     }
 
     /// The route of a port.
     pub fn by_port(&self, port: u16) -> Option<&Route> {
-        self.tcp.get(&port)
+        self.tcp.get(&port).map(Arc::as_ref)
     }
 
     /// The ports to listen on.
@@ -197,19 +275,17 @@ impl Table {
 
     /// The number of routes.
     pub fn route_count(&self) -> usize {
-        self.tls.len() + self.tcp.len()
+        self.routes.len()
     }
 
     /// All routes, in the order of their ids.
     pub fn routes(&self) -> Vec<&Route> {
-        let mut routes: Vec<&Route> = self.tls.values().chain(self.tcp.values()).collect();
-        routes.sort_unstable_by_key(|route| route.id);
-        routes
+        self.routes.values().map(Arc::as_ref).collect()
     }
 
     /// The instances that new connections may go to. An instance with several routes occurs several times.
     pub fn instances(&self) -> impl Iterator<Item = InstanceId> + '_ {
-        let backends = self.tls.values().chain(self.tcp.values()).flat_map(|route| &route.backends);
+        let backends = self.routes.values().flat_map(|route| &route.backends);
         backends.map(|backend| backend.target.counters.instance)
     }
 }

@@ -104,14 +104,19 @@ impl Page {
     /// A histogram. Its count is the sum of the buckets, so the two always agree.
     pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
         self.head(name, "histogram", help);
+        self.histogram_lines(name, &[], histogram);
+    }
+
+    /// The lines of one histogram of a metric that has several.
+    pub fn histogram_lines(&mut self, name: &str, labels: &[(&str, &str)], histogram: &Histogram) {
         let (bucket, mut count) = (format!("{name}_bucket"), 0);
         let bounds = BUCKETS.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
         for (bound, values) in bounds.zip(&histogram.buckets) {
             count += values.load(Relaxed);
-            self.line(&bucket, &[("le", &bound)], count);
+            self.line(&bucket, &[labels, &[("le", &bound)]].concat(), count);
         }
-        self.line(&format!("{name}_sum"), &[], histogram.micros.load(Relaxed) as f64 / 1e6);
-        self.line(&format!("{name}_count"), &[], count);
+        self.line(&format!("{name}_sum"), labels, histogram.micros.load(Relaxed) as f64 / 1e6);
+        self.line(&format!("{name}_count"), labels, count);
     }
 }
 

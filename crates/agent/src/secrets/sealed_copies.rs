@@ -1,14 +1,12 @@
 //! Encrypted copies of secrets on this node's disk.
 //!
-//! The key is stored in the same directory and readable only by root, who could also read the memory of instances. So this
-//! protects copies that leave the machine without the key. A copy is also bound to its node and instance.
+//! The [`SealingKey`] is stored in the same directory. A copy is also bound to its node and instance.
 //!
 //! Each instance has its own copy. Versions do not identify secrets: after a restore of the control plane's log, the same
 //! version can have another content. Ids of instances are unique.
 
 use super::SecretsId;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use rt::{Disk, DiskError, Random, replace_file};
+use rt::{Disk, DiskError, Random, SealingKey, replace_file};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -18,8 +16,6 @@ use types::NodeId;
 
 /// The file with the key.
 const KEY: &str = "key";
-/// Bytes of a nonce.
-const NONCE: usize = 12;
 
 /// A copy cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +33,7 @@ pub(super) struct SealedStore {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     node: NodeId,
-    key: LessSafeKey,
+    key: SealingKey,
 }
 
 impl SealedStore {
@@ -49,17 +45,7 @@ impl SealedStore {
         random: &dyn Random,
     ) -> Result<Self, DiskError> {
         disk.create_dir(&dir)?;
-        let path = dir.join(KEY);
-        let bytes = match disk.read(&path) {
-            Ok(bytes) if bytes.len() == 32 => bytes,
-            Err(error) if !error.is_not_found() => return Err(error),
-            Ok(_) | Err(_) => {
-                let bytes = [random.u128().to_le_bytes(), random.u128().to_le_bytes()].concat();
-                replace_file(disk.as_ref(), &path, &bytes)?;
-                bytes
-            }
-        };
-        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &bytes).expect("such a key has 32 bytes"));
+        let key = SealingKey::load_or_create(disk.as_ref(), &dir.join(KEY), random)?;
         Ok(Self { disk, dir, node, key })
     }
 
@@ -87,32 +73,14 @@ impl SealedStore {
             Err(error) if error.is_not_found() => return Ok(None),
             sealed => sealed?,
         };
-        let open = || {
-            let (nonce, body) = sealed.split_at_checked(NONCE)?;
-            let nonce = Nonce::assume_unique_for_key(nonce.try_into().ok()?);
-            let mut body = body.to_vec();
-            let length = self.key.open_in_place(nonce, Aad::from(context), &mut body).ok()?.len();
-            body.truncate(length);
-            String::from_utf8(body).ok()
-        };
-        open().map(Some).ok_or(SealedError::Damaged)
+        let text = self.key.unseal(&context, &sealed).and_then(|plain| String::from_utf8(plain).ok());
+        text.map(Some).ok_or(SealedError::Damaged)
     }
 
     /// Stores a copy durably.
     pub(super) fn put(&self, wanted: SecretsId, text: &str, random: &dyn Random) -> Result<(), DiskError> {
-        let sealed = self.sealed(self.context(wanted), text, random);
+        let sealed = self.key.seal(&self.context(wanted), text.as_bytes(), random);
         replace_file(self.disk.as_ref(), &self.path(wanted), &sealed)
-    }
-
-    fn sealed(&self, context: Vec<u8>, text: &str, random: &dyn Random) -> Vec<u8> {
-        let dice = random.u128().to_le_bytes();
-        let nonce: [u8; NONCE] = dice[..NONCE].try_into().expect("a range of twelve bytes");
-        let mut body = text.as_bytes().to_vec();
-        let sealing = Nonce::assume_unique_for_key(nonce);
-        self.key
-            .seal_in_place_append_tag(sealing, Aad::from(context), &mut body)
-            .expect("it is short enough");
-        [&nonce[..], &body].concat()
     }
 
     /// Creates the copies of these instances from those of an earlier version of this program, which stored one for all
@@ -208,7 +176,7 @@ mod tests {
         let kept = open(&disk, 1);
         let all = BTreeSet::from([wanted(1), wanted(2)]);
         let (path, home) = kept.shared(wanted(1));
-        let sealed = kept.sealed(home, "A='b'\n", &dice);
+        let sealed = kept.key.seal(&home, b"A='b'\n", &dice);
         replace_file(disk.as_ref(), &path, &sealed).expect("as it was kept before");
         kept.split_shared(&all, &dice).expect("shared out");
         kept.retain(&all).expect("removed");

@@ -30,3 +30,7 @@ pub const HTTP_POOL: usize = 256;
 pub const HTTP_POOL_IDLE: DurationMs = DurationMs::from_secs(1);
 /// Certificates that an edge fetches with one request.
 pub const CERTIFICATES_FETCHED: usize = 64;
+/// Bytes of a target, `Referer` or `User-Agent` in a line of the access log.
+pub const ACCESS_LOG_FIELD: usize = 512;
+/// Failed requests that an edge writes to its own log in one second.
+pub const HTTP_REPORTS: u64 = 20;

@@ -1,0 +1,141 @@
+//! The certificates that the edge serves, and its answers to ACME challenges.
+//!
+//! The plan names a certificate for each host. [`store`] fetches it and keeps it on disk. Until then a host keeps the
+//! certificate that it has, so neither a renewal nor a crash in the middle of one leaves a gap.
+
+pub mod store;
+
+use parking_lot::{Mutex, RwLock};
+use rustls::{
+    ServerConfig,
+    crypto::ring as provider,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
+    sign,
+};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+use tokio::sync::watch;
+use types::{
+    Digest, HostName, HostPattern,
+    plan::{CertifiedKey, Challenge, EdgePlan},
+};
+
+/// The application protocol of TLS-ALPN-01 (RFC 8737, 4).
+pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
+
+/// A certificate that is ready for handshakes.
+#[derive(Clone, Debug)]
+struct Loaded {
+    fingerprint: Digest,
+    key: Arc<sign::CertifiedKey>,
+}
+
+impl Loaded {
+    fn new(certified: &CertifiedKey) -> Result<Self, String> {
+        let chain: Result<_, _> = CertificateDer::pem_slice_iter(certified.chain.as_bytes()).collect();
+        let chain = chain.map_err(|error| format!("its chain is not valid: {error}"))?;
+        let key = PrivateKeyDer::from_pem_slice(certified.key.as_bytes()).map_err(|_| "its key is not valid")?;
+        let key = sign::CertifiedKey::from_der(chain, key, &provider::default_provider());
+        Ok(Self { fingerprint: certified.fingerprint.clone(), key: Arc::new(key.map_err(|error| error.to_string())?) })
+    }
+}
+
+/// The certificates and challenges in effect.
+#[derive(Debug, Default)]
+pub struct Certificates {
+    served: RwLock<HashMap<HostPattern, Loaded>>,
+    challenges: RwLock<Vec<Challenge>>,
+    /// The certificates of the plan in effect; `None` without a plan.
+    wanted: watch::Sender<Option<BTreeMap<HostPattern, Digest>>>,
+    /// Why a wanted certificate is not served or not stored.
+    error: Mutex<Option<String>>,
+}
+
+impl Certificates {
+    /// Answers the challenges of this plan from now on, and has its certificates fetched.
+    pub fn follow(&self, plan: &EdgePlan) {
+        self.challenges.write().clone_from(&plan.challenges);
+        if self.wanted.borrow().as_ref() != Some(&plan.certificates) {
+            self.wanted.send_replace(Some(plan.certificates.clone()));
+        }
+    }
+
+    /// Why a certificate of the plan is not served or not stored.
+    pub fn error(&self) -> Option<String> {
+        self.error.lock().clone()
+    }
+
+    /// The number of hosts that have a certificate.
+    pub fn count(&self) -> usize {
+        self.served.read().len()
+    }
+
+    /// Whether two names are served with one certificate.
+    pub fn is_shared(&self, one: &HostName, other: &HostName) -> bool {
+        let [one, other] = [one, other].map(|name| self.find(name.as_str()).map(|found| found.fingerprint));
+        one.is_some() && one == other
+    }
+
+    /// The answer to the HTTP-01 challenge with this token.
+    pub fn key_authorization(&self, host: &HostName, token: &str) -> Option<String> {
+        let challenges = self.challenges.read();
+        let has_token = |answer: &&String| answer.split_once('.').is_some_and(|(own, _)| own == token);
+        let of_host = challenges.iter().filter(|challenge| challenge.host == *host);
+        of_host.map(|challenge| &challenge.key_authorization).find(has_token).cloned()
+    }
+
+    /// The challenge for a name.
+    pub fn challenge(&self, name: &str) -> Option<Challenge> {
+        self.challenges.read().iter().rfind(|challenge| challenge.host.as_str() == name).cloned()
+    }
+
+    /// Whether there is any challenge.
+    pub fn has_challenges(&self) -> bool {
+        !self.challenges.read().is_empty()
+    }
+
+    /// The certificate of the name, else that of its wildcard. There is no default certificate.
+    fn find(&self, name: &str) -> Option<Loaded> {
+        let served = self.served.read();
+        let wildcard = || served.get(format!("*.{}", name.split_once('.')?.1).as_str());
+        served.get(name).or_else(wildcard).cloned()
+    }
+
+    /// The TLS configuration that serves these certificates: TLS 1.2 and 1.3, resumption by tickets.
+    pub fn tls_config(self: &Arc<Self>) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::builder_with_provider(Arc::new(provider::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring has the default versions")
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::clone(self) as Arc<dyn ResolvesServerCert>);
+        config.alpn_protocols = [b"h2", &b"http/1.1"[..], b"http/1.0", ACME_PROTOCOL].map(Vec::from).into();
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.ticketer = provider::Ticketer::new().expect("Linux gives random bytes once it has started");
+        Arc::new(config)
+    }
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<sign::CertifiedKey>> {
+        let name = HostName::from_wire(hello.server_name()?).ok()?;
+        match hello.alpn().is_some_and(|offered| offered.eq([ACME_PROTOCOL])) {
+            true => challenge_certificate(&self.challenge(name.as_str())?).map(Arc::new),
+            false => self.find(name.as_str()).map(|found| found.key),
+        }
+    }
+}
+
+/// The self-signed certificate that answers a TLS-ALPN-01 challenge (RFC 8737, 3).
+fn challenge_certificate(challenge: &Challenge) -> Option<sign::CertifiedKey> {
+    let digest = ring::digest::digest(&ring::digest::SHA256, challenge.key_authorization.as_bytes());
+    let mut params = rcgen::CertificateParams::new([challenge.host.to_string()]).ok()?;
+    params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest.as_ref())];
+    let key = rcgen::KeyPair::generate().ok()?;
+    let chain = vec![params.self_signed(&key).ok()?.der().clone()];
+    let key = provider::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into())).ok()?;
+    // Not `from_der`: its check refuses the critical extension.
+    Some(sign::CertifiedKey::new(chain, key))
+}

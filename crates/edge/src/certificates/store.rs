@@ -1,0 +1,163 @@
+//! Fetches the certificates of the plan, and keeps them on disk for a start without the control plane.
+//!
+//! Each host has one file, sealed with a key of this edge and replaced atomically.
+
+use super::{Certificates, Loaded};
+use crate::control_link::ControlLink;
+use rt::{Backoff, Disk, DiskError, OsRandom, SealingKey, if_exists, jittered, replace_file};
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::time::timeout;
+use types::{Digest, HostPattern, hex, limits, plan::CertifiedKey};
+
+const DIRECTORY: &str = "certificates";
+const KEY: &str = "key";
+/// What files are bound to. Their content is the JSON of host and certificate; another form gets another number.
+const CONTEXT: &[u8] = b"holdfast edge certificate 1";
+
+/// The files of one edge.
+#[derive(Clone)]
+struct Files {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+}
+
+impl Files {
+    fn key(&self) -> Result<SealingKey, DiskError> {
+        self.disk.create_dir(&self.dir)?;
+        SealingKey::load_or_create(self.disk.as_ref(), &self.dir.join(KEY), &OsRandom)
+    }
+
+    /// A host may be too long for the name of a file.
+    fn name(host: &HostPattern) -> String {
+        hex::encode(ring::digest::digest(&ring::digest::SHA256, host.as_str().as_bytes()).as_ref())
+    }
+
+    /// All certificates that can be read. The others are fetched again.
+    fn read(&self) -> Result<HashMap<HostPattern, Loaded>, DiskError> {
+        let Some(names) = if_exists(self.disk.list(&self.dir))? else { return Ok(HashMap::new()) };
+        let (key, mut all) = (self.key()?, HashMap::new());
+        for name in names.iter().filter(|name| *name != KEY && !name.ends_with(".new")) {
+            let load = || {
+                let plain = key.unseal(CONTEXT, &self.disk.read(&self.dir.join(name)).ok()?)?;
+                let (host, certified): (HostPattern, CertifiedKey) = serde_json::from_slice(&plain).ok()?;
+                Some((host, Loaded::new(&certified).ok()?))
+            };
+            match load() {
+                Some((host, loaded)) => drop(all.insert(host, loaded)),
+                None => tracing::error!(file = name, "a stored certificate cannot be read and is fetched again"),
+            }
+        }
+        Ok(all)
+    }
+
+    fn write(&self, host: &HostPattern, certified: &CertifiedKey) -> Result<(), DiskError> {
+        let plain = serde_json::to_vec(&(host, certified)).expect("it has only texts");
+        let sealed = self.key()?.seal(CONTEXT, &plain, &OsRandom);
+        replace_file(self.disk.as_ref(), &self.dir.join(Self::name(host)), &sealed)
+    }
+
+    /// Removes the files of all other hosts.
+    fn retain(&self, wanted: &BTreeMap<HostPattern, Digest>) -> Result<(), DiskError> {
+        let mut names: Vec<String> = wanted.keys().map(Self::name).chain([KEY.to_owned()]).collect();
+        names.sort_unstable();
+        let all = if_exists(self.disk.list(&self.dir))?.unwrap_or_default();
+        let mut others = all.iter().filter(|name| names.binary_search(name).is_err());
+        others.try_for_each(|name| self.disk.remove(&self.dir.join(name)))
+    }
+
+    /// Runs an operation on a thread that may wait for the disk.
+    async fn run(&self, act: impl FnOnce(&Self) -> Result<(), DiskError> + Send + 'static) -> Result<(), String> {
+        let files = self.clone();
+        let done = tokio::task::spawn_blocking(move || act(&files)).await;
+        let done = done.map_err(|_| "the edge stops")?;
+        done.map_err(|error| format!("certificates are served, but not stored for the next start: {error}"))
+    }
+}
+
+/// Keeps the certificates in effect and on disk equal to those of the plan.
+pub struct Store {
+    files: Files,
+    certificates: Arc<Certificates>,
+    /// The certificates on disk.
+    stored: HashMap<HostPattern, Digest>,
+}
+
+impl Store {
+    /// Puts the certificates of a data directory in effect. If they cannot be read, that is logged and they are fetched
+    /// again: other routes do not depend on them.
+    pub fn open(disk: Arc<dyn Disk>, data_dir: &Path, certificates: Arc<Certificates>) -> Self {
+        let files = Files { disk, dir: data_dir.join(DIRECTORY) };
+        let served = files.read().unwrap_or_else(|error| {
+            tracing::error!(%error, "starting without certificates");
+            HashMap::new()
+        });
+        let stored = served.iter().map(|(host, loaded)| (host.clone(), loaded.fingerprint.clone())).collect();
+        *certificates.served.write() = served;
+        Self { files, certificates, stored }
+    }
+
+    /// Follows the plan until dropped.
+    pub async fn run(mut self, link: Arc<dyn ControlLink>) {
+        let (mut plans, mut backoff) = (self.certificates.wanted.subscribe(), Backoff::link());
+        loop {
+            let wanted = plans.borrow_and_update().clone();
+            let error = match wanted {
+                Some(wanted) => self.update(&*link, wanted).await.err(),
+                None => None,
+            };
+            self.certificates.error.lock().clone_from(&error);
+            let Some(error) = error else {
+                backoff.reset();
+                plans.changed().await.expect("this store holds the sender");
+                continue;
+            };
+            if backoff.is_new() {
+                tracing::warn!(error, "certificates are not up to date; retrying");
+            }
+            let _changed_or_due = timeout(jittered(backoff.next_wait()), plans.changed()).await;
+        }
+    }
+
+    /// Fetches and stores what is missing, and removes what is not wanted. One bad certificate holds up no other.
+    async fn update(&mut self, link: &dyn ControlLink, wanted: BTreeMap<HostPattern, Digest>) -> Result<(), String> {
+        let mut missing: BTreeMap<Digest, Vec<HostPattern>> = BTreeMap::new();
+        for (host, fingerprint) in wanted.iter().filter(|(host, new)| self.stored.get(*host) != Some(new)) {
+            missing.entry(fingerprint.clone()).or_default().push(host.clone());
+        }
+        let mut result = Ok(());
+        let fingerprints: Vec<Digest> = missing.keys().cloned().collect();
+        for batch in fingerprints.chunks(limits::CERTIFICATES_FETCHED) {
+            let fetched = timeout(limits::LEASE_SUSPECT.into(), link.certificates(batch.to_vec())).await;
+            let fetched = fetched.map_err(|_| "cannot fetch certificates: no answer in time")?;
+            for certified in fetched.map_err(|error| format!("cannot fetch certificates: {error}"))? {
+                for host in missing.remove(&certified.fingerprint).unwrap_or_default() {
+                    result = result.and(self.put(host, certified.clone()).await);
+                }
+            }
+        }
+        self.certificates.served.write().retain(|host, _| wanted.contains_key(host));
+        self.stored.retain(|host, _| wanted.contains_key(host));
+        if let Some(host) = missing.values().flatten().next() {
+            result = result.and(Err(format!("the server did not send the certificate of {host}")));
+        }
+        result.and(self.files.run(move |files| files.retain(&wanted)).await)
+    }
+
+    /// Stores a certificate and serves it, also if the disk is full: the old one may be about to expire.
+    async fn put(&mut self, host: HostPattern, certified: CertifiedKey) -> Result<(), String> {
+        let loaded =
+            Loaded::new(&certified).map_err(|why| format!("the certificate of {host} cannot be used: {why}"))?;
+        let (fingerprint, name) = (certified.fingerprint.clone(), host.clone());
+        self.stored.remove(&host);
+        let written = self.files.run(move |files| files.write(&name, &certified)).await;
+        self.certificates.served.write().insert(host.clone(), loaded);
+        written?;
+        tracing::info!(%host, %fingerprint, "certificate in effect");
+        self.stored.insert(host, fingerprint);
+        Ok(())
+    }
+}

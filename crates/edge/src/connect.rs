@@ -1,0 +1,100 @@
+//! Chooses among the backends of a route, and connects to them.
+
+use crate::{
+    backend::{Admission, Target},
+    edge::Shared,
+    routing_table::{Route, RouteBackend},
+};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    time::{Instant, timeout_at},
+};
+
+/// Each backend of a route once: in turn those that are healthy or on trial, then the ejected ones.
+pub struct Candidates<'a> {
+    shared: &'a Shared,
+    backends: &'a [RouteBackend],
+    /// Places in `backends`, counted on beyond their end.
+    turns: std::ops::Range<usize>,
+    avoided: Option<&'a Arc<Target>>,
+    postponed: std::collections::VecDeque<&'a RouteBackend>,
+}
+
+impl<'a> Candidates<'a> {
+    /// Begins one backend after the one with which the previous caller began.
+    pub fn new(shared: &'a Shared, route: &'a Route) -> Self {
+        let backends = &route.backends[..];
+        let start = route.counters.next.fetch_add(1, Relaxed) % backends.len().max(1);
+        Self { shared, backends, turns: start..start + backends.len(), avoided: None, postponed: [].into() }
+    }
+
+    /// Treats a target like an ejected one.
+    pub fn avoid(&mut self, target: &'a Arc<Target>) {
+        self.avoided = Some(target);
+    }
+}
+
+impl<'a> Iterator for Candidates<'a> {
+    type Item = &'a RouteBackend;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        for turn in self.turns.by_ref() {
+            let backend = &self.backends[turn % self.backends.len()];
+            let target = &backend.target;
+            let is_postponed = self.avoided.is_some_and(|avoided| Arc::ptr_eq(avoided, target))
+                || (target.is_ejected() && target.admit(self.shared.active.now_ms()) == Admission::Ejected);
+            if !is_postponed {
+                return Some(backend);
+            }
+            self.postponed.push_back(backend);
+        }
+        self.postponed.pop_front()
+    }
+}
+
+/// Connects to a target, and ejects it if that fails.
+pub async fn to(shared: &Shared, deadline: Instant, route: &Route, target: &Target) -> Option<TcpStream> {
+    let now = Instant::now();
+    if now >= deadline {
+        return None;
+    }
+    let error = match timeout_at(deadline.min(now + shared.config.connect_wait), dial(target.address)).await {
+        Ok(Ok(stream)) => {
+            if target.accepted() {
+                tracing::info!(instance = %target.counters.instance, address = %target.address, "backend re-admitted");
+            }
+            return Some(stream);
+        }
+        Ok(Err(error)) => error,
+        Err(_) => io::Error::from(io::ErrorKind::TimedOut),
+    };
+    if is_local(&error) {
+        tracing::error!(address = %target.address, %error, "cannot make connections");
+        return None;
+    }
+    if target.refused(shared.active.now_ms()) {
+        shared.active.ejections.fetch_add(1, Relaxed);
+        tracing::warn!(
+            route = %route.id, instance = %target.counters.instance, address = %target.address, %error,
+            "backend ejected"
+        );
+    }
+    None
+}
+
+/// Whether this machine is the cause of a failed connect: it has no descriptor, port or memory left.
+fn is_local(error: &io::Error) -> bool {
+    let local = [libc::EMFILE, libc::ENFILE, libc::EADDRNOTAVAIL, libc::ENOBUFS, libc::ENOMEM];
+    error.raw_os_error().is_some_and(|code| local.contains(&code))
+}
+
+async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_nodelay(true)?;
+    socket.connect(address).await
+}

@@ -1,0 +1,195 @@
+//! Bodies on their way through the edge: passed on frame by frame, with the limits of their route.
+
+use super::{exchange::Exchange, pages::Refusal, pool::Borrowed, send_timeout};
+use bytes::Bytes;
+use hyper::{
+    Version,
+    body::{Body, Frame, Incoming, SizeHint},
+};
+use parking_lot::Mutex;
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
+
+/// How far the body of a request has come.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// When its last part came, or when the edge began to wait for the next one.
+    pub since: Instant,
+    /// Whether the edge waits for the client. If not, it waits for the app.
+    pub waits_for_client: bool,
+    /// Why it was not passed on completely.
+    pub failure: Option<Refusal>,
+}
+
+/// The body of a request.
+#[derive(Default)]
+pub struct Upload(Option<Box<Uploading>>);
+
+struct Uploading {
+    body: Incoming,
+    version: Version,
+    /// The bytes that its route still allows.
+    room: u64,
+    progress: Arc<Mutex<Progress>>,
+}
+
+impl Upload {
+    /// A body of at most `limit` bytes.
+    pub fn new(body: Incoming, version: Version, limit: u64) -> Self {
+        Self((!body.is_end_stream()).then(|| {
+            let progress = Progress { since: Instant::now(), waits_for_client: false, failure: None };
+            Box::new(Uploading { body, version, room: limit, progress: Arc::new(Mutex::new(progress)) })
+        }))
+    }
+
+    /// Its progress; `None` if it is empty.
+    pub fn progress(&self) -> Option<Arc<Mutex<Progress>>> {
+        self.0.as_ref().map(|upload| Arc::clone(&upload.progress))
+    }
+}
+
+impl Uploading {
+    fn poll(&mut self, context: &mut Context<'_>) -> Polled {
+        Poll::Ready(match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            Some(Ok(frame)) => match self.room.checked_sub(frame.data_ref().map_or(0, Bytes::len) as u64) {
+                Some(room) => {
+                    self.room = room;
+                    Some(Ok(frame))
+                }
+                None => Some(Err(Refusal::TooLarge)),
+            },
+            // hyper reports a stream that was reset without an error code like a complete one.
+            None if self.version != Version::HTTP_2 || self.body.is_end_stream() => None,
+            None | Some(Err(_)) => Some(Err(Refusal::Malformed("The request body is incomplete."))),
+        })
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Refusal;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let Some(upload) = &mut self.0 else { return Poll::Ready(None) };
+        let polled = upload.poll(context);
+        let mut progress = upload.progress.lock();
+        if polled.is_ready() || !progress.waits_for_client {
+            progress.since = Instant::now();
+        }
+        progress.waits_for_client = polled.is_pending();
+        if let Poll::Ready(Some(Err(failure))) = polled {
+            progress.failure = Some(failure);
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.as_ref().is_none_or(|upload| upload.body.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.as_ref().map_or(SizeHint::with_exact(0), |upload| upload.body.size_hint())
+    }
+}
+
+/// The body of a response.
+pub enum Download {
+    /// A text of the edge.
+    Page(Option<Bytes>),
+    /// The response of an instance.
+    Stream(Box<Downloading>),
+}
+
+/// A response that comes from an instance.
+pub struct Downloading {
+    body: Incoming,
+    connection: Borrowed,
+    exchange: Box<Exchange>,
+    upload: Option<Arc<Mutex<Progress>>>,
+    /// Since when the edge waits for the next frame.
+    waiting_since: Option<Instant>,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Download {
+    /// Passes a body on, and gives its connection back after it.
+    pub fn stream(
+        body: Incoming,
+        mut connection: Borrowed,
+        exchange: Box<Exchange>,
+        upload: Option<Arc<Mutex<Progress>>>,
+    ) -> Self {
+        if body.is_end_stream() {
+            connection.give_back();
+        }
+        Self::Stream(Box::new(Downloading { body, connection, exchange, upload, waiting_since: None, timer: None }))
+    }
+}
+
+impl Downloading {
+    fn poll(&mut self, context: &mut Context<'_>) -> Polled {
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            ready!(self.poll_idle(context));
+            self.exchange.report(&"the response was idle for too long and is cut off");
+            return Poll::Ready(Some(Err(Refusal::Timeout)));
+        };
+        self.waiting_since = None;
+        let frame = frame.transpose().map_err(|error| {
+            self.exchange.report(&format_args!("the response is incomplete: {error}"));
+            Refusal::BadGateway
+        })?;
+        self.exchange.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len) as u64;
+        if frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream() {
+            self.connection.give_back();
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    /// Ready when nothing has come in either direction for the idle timeout.
+    fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let wait = Duration::from(self.exchange.options.idle_timeout);
+        let since = *self.waiting_since.get_or_insert_with(Instant::now);
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(since + wait)));
+        loop {
+            ready!(timer.as_mut().poll(context));
+            let since = self.upload.as_ref().map_or(since, |upload| upload.lock().since.max(since));
+            if since + wait <= timer.deadline() {
+                return Poll::Ready(());
+            }
+            timer.as_mut().reset(since + wait);
+        }
+    }
+}
+
+impl Body for Download {
+    type Data = Bytes;
+    type Error = Refusal;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        send_timeout::note(match &mut *self {
+            Self::Page(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
+            Self::Stream(stream) => stream.poll(context),
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Page(text) => text.is_none(),
+            Self::Stream(stream) => stream.body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Page(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
+            Self::Stream(stream) => stream.body.size_hint(),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! One client's connection: what its requests share, and what is seen of its bytes.
+
+use super::{headers::Origin, tunnel::Tunnel};
+use crate::edge::Shared;
+use parking_lot::Mutex;
+use std::{
+    io::{self, IoSlice},
+    net::IpAddr,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+    },
+    task::{Context, Poll, ready},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+};
+use types::{HostName, limits};
+
+/// The state of one connection.
+pub struct Client {
+    pub shared: Arc<Shared>,
+    /// The client's address.
+    pub address: IpAddr,
+    /// The name of its TLS handshake; `None` without TLS.
+    pub server_name: Option<HostName>,
+    /// The origin of its last request. Most connections have only one.
+    pub origin: Mutex<Option<Arc<Origin>>>,
+    /// Requests in progress.
+    requests: AtomicU32,
+    had_request: AtomicBool,
+    /// Changes whenever the connection makes progress.
+    activity: AtomicU32,
+    /// What was read of the next HTTP/1 request.
+    head: Mutex<Vec<u8>>,
+    /// What the connection becomes after a 101 response.
+    tunnel: Mutex<Option<Box<Tunnel>>>,
+}
+
+/// A request, counted as in progress until this is dropped.
+pub struct InProgress {
+    pub client: Arc<Client>,
+    /// Over HTTP/1: its first bytes as they were sent, unless it was pipelined.
+    pub raw_head: Vec<u8>,
+}
+
+impl Client {
+    /// `None` if the client has already left.
+    pub fn new(shared: &Arc<Shared>, stream: &TcpStream, server_name: Option<HostName>) -> Option<Arc<Self>> {
+        // The kernel ends the connection if the client accepts no data for so long.
+        socket2::SockRef::from(stream).set_tcp_user_timeout(Some(shared.config.send_wait)).ok()?;
+        Some(Arc::new(Self {
+            shared: Arc::clone(shared),
+            address: stream.peer_addr().ok()?.ip().to_canonical(),
+            server_name,
+            origin: Mutex::default(),
+            requests: AtomicU32::new(0),
+            had_request: AtomicBool::new(false),
+            activity: AtomicU32::new(0),
+            head: Mutex::default(),
+            tunnel: Mutex::default(),
+        }))
+    }
+
+    /// Counts a request whose head has been read.
+    pub fn begin_request(self: &Arc<Self>) -> InProgress {
+        self.requests.fetch_add(1, Relaxed);
+        self.had_request.store(true, Relaxed);
+        InProgress { client: Arc::clone(self), raw_head: std::mem::take(&mut self.head.lock()) }
+    }
+
+    /// Whether a request is in progress.
+    pub fn is_busy(&self) -> bool {
+        self.requests.load(Relaxed) > 0
+    }
+
+    /// Whether the client has sent no request yet, or only a part of its next one's head.
+    pub fn owes_head(&self) -> bool {
+        !self.had_request.load(Relaxed) || !self.head.lock().is_empty()
+    }
+
+    /// A number that changes whenever the connection makes progress.
+    pub fn activity(&self) -> u32 {
+        self.activity.load(Relaxed)
+    }
+
+    /// Continues the connection as this tunnel after the response.
+    pub fn set_tunnel(&self, tunnel: Tunnel) {
+        *self.tunnel.lock() = Some(Box::new(tunnel));
+    }
+
+    /// Takes what [`Self::set_tunnel`] got.
+    pub fn take_tunnel(&self) -> Option<Box<Tunnel>> {
+        self.tunnel.lock().take()
+    }
+
+    fn note_progress(&self) {
+        self.activity.fetch_add(1, Relaxed);
+    }
+
+    /// Of a head only the first bytes count as progress: the timeout is for all of it.
+    fn note_read(&self, bytes: &[u8]) {
+        if self.is_busy() {
+            return self.note_progress();
+        }
+        let mut head = self.head.lock();
+        // Some clients send an empty line after a body (RFC 9112, 2.2).
+        let bytes = if head.is_empty() { bytes.trim_ascii_start() } else { bytes };
+        if head.is_empty() && !bytes.is_empty() {
+            self.note_progress();
+        }
+        let room = limits::HTTP_HEAD - head.len();
+        head.extend_from_slice(&bytes[..bytes.len().min(room)]);
+    }
+}
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        self.client.requests.fetch_sub(1, Relaxed);
+        self.client.note_progress();
+    }
+}
+
+/// A client's stream that reports its progress.
+pub struct ClientIo<S> {
+    stream: S,
+    client: Arc<Client>,
+    is_http1: bool,
+}
+
+impl<S> ClientIo<S> {
+    /// For HTTP/1.
+    pub fn http1(stream: S, client: &Arc<Client>) -> Self {
+        Self { stream, client: Arc::clone(client), is_http1: true }
+    }
+
+    /// For HTTP/2.
+    pub fn http2(stream: S, client: &Arc<Client>) -> Self {
+        Self { stream, client: Arc::clone(client), is_http1: false }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for ClientIo<S> {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        if self.is_http1 {
+            self.client.note_read(&buffer.filled()[before..]);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for ClientIo<S> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices));
+        self.client.note_progress();
+        Poll::Ready(written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,127 @@
+//! One request of a route from its head to the end of its response: what it holds, and what is recorded of it.
+
+use super::{client::InProgress, headers::Origin};
+use crate::{
+    backend::{OpenConnection, Target},
+    routing_table::{Route, RouteCounters},
+};
+use hyper::{
+    StatusCode,
+    header::{HeaderValue, REFERER, USER_AGENT},
+    http::request::Parts,
+};
+use std::{
+    fmt::Display,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+use tokio::time::Instant;
+use types::{RouteId, limits, manifest::HttpOptions};
+
+/// The status that is recorded if the client leaves before the response, as by nginx.
+const CLIENT_LEFT: u16 = 499;
+
+/// A request in progress. It counts against the limit of its route, and keeps its instance from being stopped.
+pub struct Exchange {
+    pub request: InProgress,
+    pub id: HeaderValue,
+    pub options: HttpOptions,
+    pub started: Instant,
+    /// The bytes of the response body so far.
+    pub bytes: u64,
+    /// Whether its route had too many requests before it.
+    pub is_over_limit: bool,
+    route: RouteId,
+    counters: Arc<RouteCounters>,
+    status: Option<StatusCode>,
+    open: Option<OpenConnection>,
+    log: Option<Box<LogLine>>,
+}
+
+/// What the access log needs after the request has been sent.
+struct LogLine {
+    /// The instance whose logs get the line: the one that was tried last, else any of the route.
+    target: Arc<Target>,
+    request: String,
+    sender: String,
+}
+
+impl Exchange {
+    /// Counts a request of a route.
+    pub fn new(request: InProgress, id: HeaderValue, route: &Route, head: &Parts, origin: &Origin) -> Box<Self> {
+        let others = route.counters.in_progress.fetch_add(1, Relaxed);
+        let log = route.backends.first().filter(|_| route.options.access_log).map(|backend| {
+            let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+            let [referer, agent] = [REFERER, USER_AGENT]
+                .map(|name| escaped(head.headers.get(name).map_or(&b"-"[..], HeaderValue::as_bytes)));
+            let (method, target) = (escaped(head.method.as_str().as_bytes()), escaped(target.as_bytes()));
+            Box::new(LogLine {
+                target: Arc::clone(&backend.target),
+                request: format!("{} \"{method} {target} {:?}\"", origin.authority, head.version),
+                sender: format!("\"{referer}\" \"{agent}\""),
+            })
+        });
+        Box::new(Self {
+            request,
+            id,
+            options: route.options,
+            started: Instant::now(),
+            bytes: 0,
+            is_over_limit: others >= route.options.max_connections,
+            route: route.id,
+            counters: Arc::clone(&route.counters),
+            status: None,
+            open: None,
+            log,
+        })
+    }
+
+    /// Its route.
+    pub const fn route(&self) -> RouteId {
+        self.route
+    }
+
+    /// Counts it as open at an instance. The caller holds the table that has the instance.
+    pub fn open(&mut self, target: &Arc<Target>) {
+        self.open = Some(OpenConnection::new(Arc::clone(&target.counters)));
+        if let Some(log) = &mut self.log {
+            log.target = Arc::clone(target);
+        }
+    }
+
+    /// Records the head of its response.
+    pub fn respond(&mut self, status: StatusCode) {
+        self.status = Some(status);
+        self.counters.latency.observe(self.started.elapsed());
+        self.counters.count_response(status.as_u16());
+    }
+
+    /// Writes to the edge's log why the request failed, with the id that its client is shown.
+    pub fn report(&self, error: &dyn Display) {
+        let shared = &self.request.client.shared;
+        if shared.meter.may_report(shared.active.now_ms()) {
+            let (request_id, instance) = (self.id.to_str().ok(), self.open.as_ref().map(OpenConnection::instance));
+            let instance = instance.map(tracing::field::display);
+            tracing::warn!(request_id, route = %self.route, instance, %error, "request failed");
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.counters.in_progress.fetch_sub(1, Relaxed);
+        if self.status.is_none() {
+            self.counters.count_response(CLIENT_LEFT);
+        }
+        let Some(log) = &self.log else { return };
+        let (client, status) = (&self.request.client, self.status.map_or(CLIENT_LEFT, |status| status.as_u16()));
+        let (seconds, id) = (self.started.elapsed().as_secs_f64(), self.id.to_str().unwrap_or_default());
+        let LogLine { target, request, sender } = &**log;
+        let line = format!("{} {request} {status} {} {sender} {seconds:.3}s {id}", client.address, self.bytes);
+        client.shared.access_log.write(target.counters.instance, target.address, &line);
+    }
+}
+
+/// The beginning of a client's text, without quotes and control characters.
+fn escaped(text: &[u8]) -> String {
+    text[..text.len().min(limits::ACCESS_LOG_FIELD)].escape_ascii().to_string()
+}

@@ -1,0 +1,185 @@
+//! What the edge changes in the heads that it forwards.
+
+use super::{
+    client::Client,
+    request::{self, Ambiguous},
+};
+use hyper::{
+    HeaderMap, Method, Request, Uri, Version,
+    body::Body,
+    header::{
+        CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
+    },
+    http::uri::{Authority, Scheme},
+};
+use std::{net::IpAddr, sync::Arc};
+use types::{HostName, manifest::HttpVersion};
+
+/// The header with the id of a request.
+pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// The authority of requests, with the headers that tell apps about it and about the client.
+pub struct Origin {
+    /// Host and port as the client wrote them.
+    pub authority: Authority,
+    /// The host; `None` for an address.
+    pub host: Option<HostName>,
+    /// The port, if the client named one.
+    pub port: Option<u16>,
+    host_header: HeaderValue,
+    forwarded: [(HeaderName, HeaderValue); 5],
+}
+
+impl Origin {
+    /// The origin of a request of this client.
+    ///
+    /// # Errors
+    /// The authority is not valid.
+    pub fn of(client: &Client, authority: &str) -> Result<Arc<Self>, Ambiguous> {
+        let mut last = client.origin.lock();
+        match &*last {
+            Some(origin) if origin.authority.as_str() == authority => Ok(Arc::clone(origin)),
+            _ => Ok(Arc::clone(last.insert(Arc::new(Self::new(client, authority)?)))),
+        }
+    }
+
+    fn new(client: &Client, authority: &str) -> Result<Self, Ambiguous> {
+        let (host, port) = request::split_authority(authority)?;
+        let (scheme, default_port) = if client.server_name.is_some() { ("https", 443) } else { ("http", 80) };
+        let node = match client.address {
+            IpAddr::V4(address) => address.to_string(),
+            IpAddr::V6(address) => format!("\"[{address}]\""),
+        };
+        let value = |text: &str| HeaderValue::from_str(text).expect("made of checked parts");
+        let header = |name, text: &str| (HeaderName::from_static(name), value(text));
+        let forwarded = [
+            (FORWARDED, value(&format!("for={node};host=\"{authority}\";proto={scheme}"))),
+            header("x-forwarded-for", &client.address.to_string()),
+            header("x-forwarded-proto", scheme),
+            header("x-forwarded-host", authority),
+            header("x-forwarded-port", &port.unwrap_or(default_port).to_string()),
+        ];
+        let parsed = authority.parse().map_err(|_| "The host is not valid.")?;
+        Ok(Self { authority: parsed, host, port, host_header: value(authority), forwarded })
+    }
+}
+
+/// The elements of a header that is a list.
+fn elements(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+    let values = headers.get_all(name).into_iter();
+    values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
+}
+
+/// Whether a header is about one connection only (RFC 9110, 7.6.1).
+fn is_hop_by_hop(name: &str) -> bool {
+    matches!(name, "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
+}
+
+/// Whether apps would take a header for a statement of the edge. CGI and WSGI read `_` as `-`, and `Proxy` as the
+/// variable `HTTP_PROXY`.
+fn is_reserved(name: &str) -> bool {
+    let is_listed = |name: &str| {
+        name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy" | "expect")
+    };
+    is_listed(name) || (name.starts_with('x') && name.contains('_') && is_listed(&name.replace('_', "-")))
+}
+
+/// Removes hop-by-hop headers, those that `Connection` names, and those for which `also` is true.
+fn remove(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
+    let mut unwanted: Vec<HeaderName> =
+        headers.keys().filter(|name| is_hop_by_hop(name.as_str()) || also(name.as_str())).cloned().collect();
+    if unwanted.is_empty() {
+        return;
+    }
+    let named = elements(headers, CONNECTION).filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
+    unwanted.extend(named.filter_map(|name| HeaderName::from_bytes(name).ok()));
+    for name in unwanted {
+        headers.remove(name);
+    }
+}
+
+/// The protocol to which an HTTP/1.1 request asks to switch. Never another version of HTTP: the edge would not see the
+/// requests that follow.
+pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+    let protocol = headers.get(UPGRADE)?;
+    let is_http = |name: &[u8]| {
+        let name = name.to_ascii_lowercase();
+        [&b"h2"[..], b"http", b"tls/"].iter().any(|prefix| name.starts_with(prefix))
+    };
+    let is_asked = elements(headers, CONNECTION).any(|option| option.eq_ignore_ascii_case(b"upgrade"));
+    (is_asked && !elements(headers, UPGRADE).any(is_http)).then(|| protocol.clone())
+}
+
+/// Adds the headers of a switch to another protocol.
+pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, protocol);
+}
+
+/// Replaces what the client says about itself by what the edge knows.
+pub fn prepare_request(headers: &mut HeaderMap, origin: &Origin, id: &HeaderValue) {
+    let wants_trailers = elements(headers, TE).any(|coding| coding.eq_ignore_ascii_case(b"trailers"));
+    remove(headers, is_reserved);
+    headers.reserve(origin.forwarded.len() + 2);
+    for (name, value) in &origin.forwarded {
+        headers.insert(name, value.clone());
+    }
+    headers.insert(REQUEST_ID, id.clone());
+    if wants_trailers {
+        // gRPC servers refuse requests without it.
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+    }
+}
+
+/// Gives a request the form of the version that its backend speaks. May be repeated for another backend.
+pub fn convert(request: &mut Request<impl Body>, origin: &Origin, version: HttpVersion) {
+    let target = request.uri().path_and_query().cloned();
+    let mut uri = hyper::http::uri::Parts::default();
+    uri.path_and_query = target;
+    if version == HttpVersion::Http2 {
+        (uri.scheme, uri.authority) = (Some(Scheme::HTTP), Some(origin.authority.clone()));
+    }
+    *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
+    let (has_body, method) = (!request.body().is_end_stream(), request.method());
+    let needs_length = has_body || [Method::POST, Method::PUT, Method::PATCH].contains(method);
+    if version == HttpVersion::Http2 {
+        *request.version_mut() = Version::HTTP_2;
+        request.headers_mut().remove(HOST);
+        return;
+    }
+    let was_http2 = std::mem::replace(request.version_mut(), Version::HTTP_11) == Version::HTTP_2;
+    let headers = request.headers_mut();
+    headers.insert(HOST, origin.host_header.clone());
+    if was_http2 {
+        join_cookies(headers);
+    }
+    if needs_length {
+        // Set by us, because hyper would send no body with a GET, and no length with an empty POST.
+        match headers.get(CONTENT_LENGTH).cloned() {
+            Some(length) => headers.insert(CONTENT_LENGTH, length),
+            None if has_body => headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
+            None => headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0")),
+        };
+    }
+}
+
+/// HTTP/2 clients send a header for each cookie, and HTTP/1 servers read only one (RFC 9113, 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
+    if headers.get_all(COOKIE).iter().nth(1).is_some() {
+        let all: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        let joined = HeaderValue::from_bytes(&all.join(&b"; "[..])).expect("made of valid values");
+        headers.insert(COOKIE, joined);
+    }
+}
+
+/// Removes what is about the connection to the backend. `Err`: the body has a transfer coding that was not asked for.
+pub fn prepare_response(headers: &mut HeaderMap) -> Result<(), &'static str> {
+    if headers.contains_key(TRANSFER_ENCODING) {
+        if !elements(headers, TRANSFER_ENCODING).all(|coding| coding.eq_ignore_ascii_case(b"chunked")) {
+            return Err("the response has another Transfer-Encoding than chunked");
+        }
+        headers.remove(CONTENT_LENGTH);
+    }
+    remove(headers, |_| false);
+    Ok(())
+}

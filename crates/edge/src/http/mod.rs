@@ -1,0 +1,172 @@
+//! HTTP routes: ends TLS, and routes each request by its host and path.
+//!
+//! ```text
+//!   connection (here) ─► request: checked ─► proxy: route, limits ─► pool: a connection to an instance
+//!                                              │                        │
+//!                                            pages                 body, tunnel: streamed, with timeouts
+//! ```
+//!
+//! hyper reads and writes both versions of HTTP. Nothing is buffered beyond its windows: a slow reader slows its writer.
+
+mod body;
+mod client;
+mod exchange;
+mod headers;
+mod pages;
+pub mod pool;
+mod proxy;
+mod request;
+mod send_timeout;
+mod tunnel;
+
+use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::Shared};
+use client::{Client, ClientIo};
+use hyper::{
+    body::Incoming,
+    server::conn::{http1, http2},
+    service::service_fn,
+};
+use hyper_util::rt::TokioIo;
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    time::{Instant, sleep_until, timeout},
+};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use types::{HostName, limits};
+
+/// The flow-control window of an upload over HTTP/2: 10 MB/s at a round trip of 100 ms.
+const UPLOAD_WINDOW: u32 = 1 << 20;
+/// How long an idle HTTP/1 connection stays open after the edge has begun to stop. A busy client sends another request
+/// in this time and is told to close; closing at once could cross that request.
+const STOPPING_IDLE: Duration = Duration::from_secs(1);
+
+/// Serves a connection whose ClientHello, `hello`, asks for `name`.
+pub async fn serve_tls(shared: &Arc<Shared>, stream: TcpStream, name: HostName, hello: Vec<u8>) -> Outcome {
+    let Some(client) = Client::new(shared, &stream, Some(name)) else { return Outcome::ClientLeft };
+    // Boxed, so that the connection does not keep the memory of its handshake.
+    let Some(stream) = Box::pin(handshake(shared, stream, hello)).await else { return Outcome::HandshakeFailed };
+    match stream.get_ref().1.alpn_protocol() {
+        Some(ACME_PROTOCOL) => {}
+        Some(b"h2") => serve_http2(&client, stream).await,
+        _ => serve_http1(&client, stream).await,
+    }
+    Outcome::HttpClosed
+}
+
+/// Serves a connection without TLS.
+pub async fn serve_plain(shared: &Arc<Shared>, stream: TcpStream) -> Outcome {
+    let Some(client) = Client::new(shared, &stream, None) else { return Outcome::ClientLeft };
+    serve_http1(&client, stream).await;
+    Outcome::HttpClosed
+}
+
+async fn handshake(shared: &Shared, stream: TcpStream, hello: Vec<u8>) -> Option<Box<TlsStream<TcpStream>>> {
+    let mut is_valid = true;
+    let accept = TlsAcceptor::from(Arc::clone(&shared.tls)).accept_with(stream, |tls| {
+        let mut rest = &hello[..];
+        while is_valid && !rest.is_empty() {
+            is_valid = tls.read_tls(&mut rest).is_ok() && tls.process_new_packets().is_ok();
+        }
+    });
+    // After a refused ClientHello this only sends the alert.
+    let wait = if is_valid { limits::HTTP_HEAD_WAIT.into() } else { STOPPING_IDLE };
+    timeout(wait, accept).await.ok()?.ok().filter(|_| is_valid).map(Box::new)
+}
+
+fn respond(
+    client: &Arc<Client>,
+    request: hyper::Request<Incoming>,
+) -> impl Future<Output = Result<hyper::Response<body::Download>, Infallible>> + use<> {
+    // Boxed, because hyper keeps room for one such future in each idle connection.
+    let mut response = Box::pin(proxy::handle(client.begin_request(), request));
+    poll_fn(move |context| send_timeout::note(response.as_mut().poll(context)).map(Ok))
+}
+
+async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+    let io = TokioIo::new(ClientIo::http1(stream, client));
+    let connection = http1::Builder::new()
+        .header_read_timeout(None)
+        .max_header_size(limits::HTTP_HEAD)
+        .max_buf_size(2 * limits::HTTP_HEAD)
+        .title_case_headers(true)
+        .serve_connection(io, service_fn(|request| respond(client, request)))
+        .with_upgrades();
+    drive(client, Box::pin(connection), STOPPING_IDLE, http1::UpgradeableConnection::graceful_shutdown).await;
+    if let Some(tunnel) = client.take_tunnel() {
+        Box::pin(tunnel.run(client)).await;
+    }
+}
+
+async fn serve_http2(client: &Arc<Client>, stream: Box<TlsStream<TcpStream>>) {
+    let io = TokioIo::new(ClientIo::http2(stream, client));
+    let connection = http2::Builder::new(send_timeout::Executor(client.shared.config.send_wait))
+        .max_concurrent_streams(limits::HTTP2_STREAMS)
+        .max_header_list_size(limits::HTTP_HEAD as u32)
+        .initial_stream_window_size(UPLOAD_WINDOW)
+        .initial_connection_window_size(2 * UPLOAD_WINDOW)
+        .max_send_buf_size(2 * limits::HTTP_HEAD)
+        .serve_connection(io, service_fn(|request| respond(client, request)));
+    drive(client, Box::pin(connection), Duration::ZERO, http2::Connection::graceful_shutdown).await;
+}
+
+/// Runs a connection until it ends. `shut_down` lets its requests end and takes no new ones (GOAWAY in HTTP/2). That is
+/// called when the connection is idle for too long, or for `stopping_idle` once the edge stops; if that is zero, also
+/// when it is busy.
+async fn drive<C: Future>(
+    client: &Client,
+    mut connection: Pin<Box<C>>,
+    stopping_idle: Duration,
+    shut_down: impl Fn(Pin<&mut C>),
+) {
+    let config = &client.shared.config;
+    let mut stop = pin!(client.shared.accepting.cancelled());
+    let (mut since, mut activity) = (Instant::now(), 0);
+    let mut timer = pin!(sleep_until(since + config.head_wait));
+    let (mut is_stopping, mut is_closing) = (false, false);
+    poll_fn(|context| {
+        loop {
+            // An error is the client's: it has left, or has not spoken HTTP and got hyper's answer to that.
+            if connection.as_mut().poll(context).is_ready() {
+                return Poll::Ready(());
+            }
+            is_stopping = is_stopping || stop.as_mut().poll(context).is_ready();
+            if client.activity() != activity {
+                (since, activity) = (Instant::now(), client.activity());
+            }
+            let (is_busy, is_due) = (client.is_busy(), is_closing || client.owes_head());
+            let wait = match (is_busy, is_due, is_stopping) {
+                (false, true, _) => config.head_wait,
+                (false, false, true) => stopping_idle,
+                _ => config.keepalive,
+            };
+            if is_closing || !is_stopping || !stopping_idle.is_zero() {
+                // The timer is moved only to an earlier time, or when it fires: not with each request.
+                if since + wait < timer.deadline() {
+                    timer.as_mut().reset(since + wait);
+                }
+                std::task::ready!(timer.as_mut().poll(context));
+                let now = Instant::now();
+                if is_busy || now < since + wait {
+                    timer.as_mut().reset(if is_busy { now + wait } else { since + wait });
+                    since = if is_busy { now } else { since };
+                    continue;
+                }
+                if is_due {
+                    return Poll::Ready(());
+                }
+            }
+            (is_closing, since) = (true, Instant::now());
+            shut_down(connection.as_mut());
+        }
+    })
+    .await;
+}

@@ -1,0 +1,176 @@
+//! Connections to one instance that are kept for further requests.
+//!
+//! An HTTP/1 connection leaves the pool for each request. An HTTP/2 connection stays and is shared. Idle connections do
+//! not count as open for draining, and are closed after [`limits::HTTP_POOL_IDLE`].
+
+use super::body::Upload;
+use crate::backend::Target;
+use hyper::{
+    Request, Response,
+    body::Incoming,
+    client::conn::{TrySendError, http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use std::{sync::Arc, time::Duration};
+use tokio::{net::TcpStream, time::Instant};
+use types::{limits, manifest::HttpVersion};
+
+/// Requests on one HTTP/2 connection: the least that RFC 9113, 6.5.2, recommends servers to allow.
+const STREAMS: usize = 100;
+/// The flow-control window of one response. That of a connection has room for all, so a slow client stalls no other.
+const WINDOW: u32 = 256 << 10;
+
+/// The idle and shared connections of one target.
+#[derive(Debug, Default)]
+pub struct Pool(Mutex<Connections>);
+
+#[derive(Debug, Default)]
+struct Connections {
+    /// Each with the time of its last use; the newest are last.
+    all: Vec<(Sender, Instant)>,
+    /// Whether a task closes those that are idle for too long.
+    is_swept: bool,
+}
+
+#[derive(Debug)]
+enum Sender {
+    Http1(http1::SendRequest<Upload>),
+    /// The count of the `Arc`: the pool and each request.
+    Http2(http2::SendRequest<Upload>, Arc<()>),
+}
+
+impl Sender {
+    fn is_ready_for(&self, version: HttpVersion) -> bool {
+        match (self, version) {
+            (Self::Http1(sender), HttpVersion::Http1) => sender.is_ready(),
+            (Self::Http2(sender, users), HttpVersion::Http2) => {
+                sender.is_ready() && Arc::strong_count(users) <= STREAMS
+            }
+            _ => false,
+        }
+    }
+
+    /// Another handle of a connection that is shared.
+    fn share(&self) -> Option<Self> {
+        match self {
+            Self::Http1(_) => None,
+            Self::Http2(sender, users) => Some(Self::Http2(sender.clone(), Arc::clone(users))),
+        }
+    }
+}
+
+/// A connection that carries a request. If it is dropped before [`Self::give_back`], HTTP/1 closes it.
+#[derive(Debug)]
+pub struct Borrowed {
+    sender: Option<Sender>,
+    /// Its target.
+    pub target: Arc<Target>,
+    /// Whether it has carried a request before.
+    pub is_reused: bool,
+}
+
+impl Borrowed {
+    /// A connection from the pool of a target.
+    pub fn pooled(target: &Arc<Target>, version: HttpVersion, now: Instant) -> Option<Self> {
+        let all = &mut target.pool.0.lock().all;
+        let is_usable = |(sender, used): &(Sender, Instant)| is_fresh(*used, now) && sender.is_ready_for(version);
+        let place = all.iter().rposition(is_usable)?;
+        all[place].1 = now;
+        let sender = all[place].0.share().unwrap_or_else(|| all.remove(place).0);
+        Some(Self { sender: Some(sender), target: Arc::clone(target), is_reused: true })
+    }
+
+    /// Begins HTTP on a new connection.
+    ///
+    /// # Errors
+    /// The connection is broken.
+    pub async fn new(target: &Arc<Target>, version: HttpVersion, stream: TcpStream) -> hyper::Result<Self> {
+        let io = TokioIo::new(stream);
+        // Errors of a connection reach its requests.
+        let sender = match version {
+            HttpVersion::Http1 => {
+                let mut builder = http1::Builder::new();
+                builder.title_case_headers(true).max_buf_size(2 * limits::HTTP_HEAD);
+                let (sender, connection) = builder.handshake(io).await?;
+                tokio::spawn(connection.with_upgrades());
+                Sender::Http1(sender)
+            }
+            HttpVersion::Http2 => {
+                let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+                    .initial_stream_window_size(WINDOW)
+                    .initial_connection_window_size(WINDOW * STREAMS as u32)
+                    .max_header_list_size(limits::HTTP_HEAD as u32)
+                    .max_send_buf_size(2 * limits::HTTP_HEAD)
+                    .handshake(io)
+                    .await?;
+                tokio::spawn(connection);
+                Sender::Http2(sender, Arc::default())
+            }
+        };
+        if let Some(shared) = sender.share() {
+            keep(target, shared);
+        }
+        Ok(Self { sender: Some(sender), target: Arc::clone(target), is_reused: false })
+    }
+
+    /// The version that it speaks.
+    pub const fn version(&self) -> HttpVersion {
+        match self.sender {
+            Some(Sender::Http2(..)) => HttpVersion::Http2,
+            _ => HttpVersion::Http1,
+        }
+    }
+
+    /// Sends a request.
+    ///
+    /// # Errors
+    /// There is no response. The error has the request if no byte of it was written.
+    pub fn send(
+        &mut self,
+        request: Request<Upload>,
+    ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<Upload>>>> {
+        use futures_util::future::Either;
+        match self.sender.as_mut().expect("it is given back after its response") {
+            Sender::Http1(sender) => Either::Left(sender.try_send_request(request)),
+            Sender::Http2(sender, _) => Either::Right(sender.try_send_request(request)),
+        }
+    }
+
+    /// Offers it to further requests, after a complete response.
+    pub fn give_back(&mut self) {
+        if let Some(Sender::Http1(sender)) = self.sender.take()
+            && !sender.is_closed()
+        {
+            keep(&self.target, Sender::Http1(sender));
+        }
+    }
+}
+
+fn is_fresh(used: Instant, now: Instant) -> bool {
+    now < used + Duration::from(limits::HTTP_POOL_IDLE)
+}
+
+fn keep(target: &Arc<Target>, sender: Sender) {
+    let mut pool = target.pool.0.lock();
+    if pool.all.len() >= limits::HTTP_POOL {
+        pool.all.remove(0);
+    }
+    pool.all.push((sender, Instant::now()));
+    if !std::mem::replace(&mut pool.is_swept, true) {
+        tokio::spawn(sweep(Arc::clone(target)));
+    }
+}
+
+/// Drops the connections that were not used for a while, until there are none. Requests in progress go on.
+async fn sweep(target: Arc<Target>) {
+    loop {
+        tokio::time::sleep(Duration::from(limits::HTTP_POOL_IDLE) / 4).await;
+        let (mut pool, now) = (target.pool.0.lock(), Instant::now());
+        pool.all.retain(|(_, used)| is_fresh(*used, now));
+        if pool.all.is_empty() {
+            pool.is_swept = false;
+            return;
+        }
+    }
+}

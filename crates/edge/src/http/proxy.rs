@@ -1,0 +1,352 @@
+//! Answers one request: finds its route, sends it to an instance, and returns the response.
+//!
+//! A request goes to another instance only if the first has not taken it:
+//! - the connection was refused, or closed before a byte of the request was written: any request;
+//! - the connection was reset, as the kernel does if a program closes it without reading: a request with a safe method
+//!   (RFC 9110, 9.2.1) and no body, once.
+//!
+//! If an instance closes a kept-alive connection in the ordinary way while such a request is on its way, the request is
+//! sent once more to the same instance. So a request that crashes an instance reaches no second one.
+
+use super::{
+    body::{Download, Progress, Upload},
+    client::{Client, InProgress},
+    exchange::Exchange,
+    headers::{self, Origin, REQUEST_ID},
+    pages::{self, Form, Refusal},
+    pool::Borrowed,
+    request,
+    tunnel::Tunnel,
+};
+use crate::{
+    backend::Target,
+    connect::{self, Candidates},
+    edge::Shared,
+    routing_table::{Named, Route, Table},
+};
+use hyper::{
+    Method, Request, Response, StatusCode, Version,
+    body::{Body, Incoming},
+    header::{CONNECTION, CONTENT_TYPE, HeaderValue, STRICT_TRANSPORT_SECURITY, UPGRADE},
+    http::request::Parts,
+    upgrade::OnUpgrade,
+};
+use parking_lot::Mutex;
+use std::{error::Error, io, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep_until};
+use types::{HostName, limits, manifest::HttpOptions};
+
+/// RFC 8555, 8.3.
+const CHALLENGES: &str = "/.well-known/acme-challenge/";
+/// How often one request is given to a connection.
+const ATTEMPTS: usize = 3;
+
+/// Answers a request.
+pub async fn handle(request: InProgress, incoming: Request<Incoming>) -> Response<Download> {
+    let (client, (head, body)) = (Arc::clone(&request.client), incoming.into_parts());
+    let (id, form, version) = (request_id(&client.shared, &head), Form::of(&head), head.version);
+    let mut is_last = client.shared.accepting.is_cancelled();
+    let mut response = match admit(request, &id, &head) {
+        Ok(Admitted::Answered(response)) => response,
+        Ok(Admitted::Routed(exchange, origin)) => forward(exchange, &origin, head, body, form).await,
+        Err(refusal) => {
+            client.shared.meter.refused(refusal.status().as_u16());
+            // What follows an ambiguous request is as ambiguous.
+            is_last |= matches!(refusal, Refusal::Malformed(_) | Refusal::Connect);
+            pages::refusal(refusal, &id, form)
+        }
+    };
+    if is_last && version != Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// The id that the client has given the request, if it is short and plain; else a new one.
+fn request_id(shared: &Shared, head: &Parts) -> HeaderValue {
+    let is_plain = |id: &&HeaderValue| {
+        (8..=128).contains(&id.len()) && id.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
+    };
+    head.headers.get(REQUEST_ID).filter(is_plain).cloned().unwrap_or_else(|| {
+        let (number, mut digits) = (shared.request_ids.u64(), [0; 16]);
+        for (place, digit) in digits.iter_mut().enumerate() {
+            *digit = b"0123456789abcdef"[(number >> (4 * place)) as usize & 15];
+        }
+        HeaderValue::from_bytes(&digits).expect("digits are valid")
+    })
+}
+
+enum Admitted {
+    /// The edge has answered.
+    Answered(Response<Download>),
+    Routed(Box<Exchange>, Arc<Origin>),
+}
+
+/// Checks a request and finds its route.
+fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted, Refusal> {
+    if head.method == Method::CONNECT {
+        return Err(Refusal::Connect);
+    }
+    let (client, path) = (&request.client, head.uri.path());
+    let authority = request::check(head, &request.raw_head).map_err(Refusal::Malformed)?;
+    let origin = Origin::of(client, authority).map_err(Refusal::Malformed)?;
+    let host = origin.host.as_ref().ok_or_else(|| no_route(client, None))?;
+    let certificates = &client.shared.certificates;
+    if let Some(answer) = path.strip_prefix(CHALLENGES).and_then(|token| certificates.key_authorization(host, token)) {
+        return Ok(Admitted::Answered(pages::text(answer)));
+    }
+    // A browser uses one connection for all hosts of its certificate (RFC 9113, 9.1.1).
+    if client.server_name.as_ref().is_some_and(|name| name != host && !certificates.is_shared(name, host)) {
+        return Err(Refusal::Misdirected);
+    }
+    let table = client.shared.active.table();
+    let routes = match table.by_name(host) {
+        Some(Named::Http(routes)) => routes,
+        Some(Named::Passthrough(_)) if client.server_name.is_some() => return Err(Refusal::Misdirected),
+        Some(Named::Passthrough(_)) => return redirect(&client.shared, &origin, host, head),
+        None => return Err(no_route(client, Some(host))),
+    };
+    let route = routes.by_path(path);
+    if routes.has_prefixes() && routes.by_path(&request::normalized(path)).map(|r| r.id) != route.map(|r| r.id) {
+        return Err(Refusal::Malformed("The path is ambiguous: without its escapes and dots it is another app's."));
+    }
+    if client.server_name.is_none() && route.is_none_or(|route| route.options.redirect) {
+        return redirect(&client.shared, &origin, host, head);
+    }
+    let route = route.ok_or(Refusal::NoRoute)?;
+    Ok(Admitted::Routed(Exchange::new(request, id.clone(), route, head, &origin), origin))
+}
+
+fn no_route(client: &Client, host: Option<&HostName>) -> Refusal {
+    match &client.server_name {
+        Some(name) if Some(name) != host => Refusal::Misdirected,
+        _ => Refusal::NoRoute,
+    }
+}
+
+/// The redirect to HTTPS. A client that came to port 80 is sent to 443, also if a router maps these to other ports.
+fn redirect(shared: &Shared, origin: &Origin, host: &HostName, head: &Parts) -> Result<Admitted, Refusal> {
+    let target = head.uri.path_and_query().map(|target| target.as_str()).filter(|target| *target != "*");
+    let port = match (origin.port, shared.tls_address.map(|address| address.port())) {
+        (None | Some(80), _) | (_, None | Some(443)) => String::new(),
+        (_, Some(port)) => format!(":{port}"),
+    };
+    pages::redirect(&format!("https://{host}{port}{}", target.unwrap_or("/"))).map(Admitted::Answered)
+}
+
+/// Sends a request to an instance of its route.
+async fn forward(
+    mut exchange: Box<Exchange>,
+    origin: &Origin,
+    mut head: Parts,
+    body: Incoming,
+    form: Form,
+) -> Response<Download> {
+    let (options, is_tls) = (exchange.options, exchange.request.client.server_name.is_some());
+    let upgrade = head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
+    headers::prepare_request(&mut head.headers, origin, &exchange.id);
+    if let Some((_, protocol)) = &upgrade {
+        headers::set_upgrade(&mut head.headers, protocol.clone());
+    }
+    let body = Upload::new(body, head.version, options.max_body.bytes());
+    let upload = body.progress();
+    let sent = match body.size_hint().lower() > options.max_body.bytes() {
+        true => Err(Refusal::TooLarge),
+        false if exchange.is_over_limit => Err(Refusal::Overloaded),
+        false => send(&mut exchange, origin, Request::from_parts(head, body)).await,
+    };
+    let checked = sent.and_then(|(response, connection)| match check(response, upgrade.is_some()) {
+        Ok(response) => Ok((response, connection)),
+        Err(error) => {
+            exchange.report(&error);
+            Err(Refusal::BadGateway)
+        }
+    });
+    exchange.respond(checked.as_ref().map_or_else(|refusal| refusal.status(), |(response, _)| response.status()));
+    let mut response = match (checked, upgrade) {
+        (Err(refusal), _) => pages::refusal(refusal, &exchange.id, form),
+        (Ok((mut response, _)), Some((client, _))) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
+            let (backend, owner) = (hyper::upgrade::on(&mut response), Arc::clone(&exchange.request.client));
+            owner.set_tunnel(Tunnel { client, backend, exchange });
+            response.map(|_| Download::Page(None))
+        }
+        (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange, upload)),
+    };
+    if let Some(age) = options.hsts.filter(|_| is_tls) {
+        let value = || format!("max-age={}", age.as_ms() / 1000).try_into().expect("a valid value");
+        response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert_with(value);
+    }
+    response
+}
+
+/// Makes the response of an instance one of the edge.
+fn check(mut response: Response<Incoming>, may_switch: bool) -> Result<Response<Incoming>, &'static str> {
+    let protocol = match response.status() {
+        StatusCode::SWITCHING_PROTOCOLS => {
+            let protocol = response.headers().get(UPGRADE).filter(|_| may_switch).cloned();
+            Some(protocol.ok_or("the response switches protocols without a request for it")?)
+        }
+        _ => None,
+    };
+    *response.version_mut() = Version::HTTP_11;
+    headers::prepare_response(response.headers_mut())?;
+    if let Some(protocol) = protocol {
+        headers::set_upgrade(response.headers_mut(), protocol);
+    }
+    Ok(response)
+}
+
+/// Which instances a request may be sent to.
+enum Choice {
+    Any,
+    /// Any other, if there is one.
+    Avoid(Arc<Target>),
+    /// This one, on a new connection.
+    Only(Arc<Target>),
+}
+
+/// Sends a request until an instance has taken it, and waits for the head of the response.
+async fn send(
+    exchange: &mut Exchange,
+    origin: &Origin,
+    mut request: Request<Upload>,
+) -> Result<(Response<Incoming>, Borrowed), Refusal> {
+    let upload = request.body().progress();
+    let is_grpc = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
+    let options = match request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
+        // Either side of a call may be silent for long, also before the head of the response.
+        true => HttpOptions {
+            timeout: exchange.options.idle_timeout,
+            client_timeout: exchange.options.idle_timeout,
+            ..exchange.options
+        },
+        false => exchange.options,
+    };
+    let (mut choice, mut may_repeat) = (Choice::Any, upload.is_none() && request.method().is_safe());
+    for _ in 0..ATTEMPTS {
+        let mut connection = borrow(exchange, &choice).await?;
+        headers::convert(&mut request, origin, connection.version());
+        let copy = may_repeat.then(|| copy_of(&request));
+        let sent = tokio::select! {
+            biased;
+            sent = connection.send(request) => sent,
+            refusal = expiry(&options, upload.as_deref()) => {
+                exchange.report(&refusal);
+                return Err(refusal);
+            }
+        };
+        let mut error = match sent {
+            Ok(response) => return Ok((response, connection)),
+            Err(error) => error,
+        };
+        let target = Arc::clone(&connection.target);
+        (request, choice) = match (error.take_message(), copy) {
+            (Some(unsent), _) => (unsent, Choice::Avoid(target)),
+            (None, Some(copy)) if is_reset(error.error()) => {
+                may_repeat = false;
+                (copy, Choice::Avoid(target))
+            }
+            (None, Some(copy)) if connection.is_reused && !error.error().is_parse() => {
+                may_repeat = false;
+                (copy, Choice::Only(target))
+            }
+            (None, _) => {
+                let of_client = upload.and_then(|upload| upload.lock().failure);
+                return Err(of_client.unwrap_or_else(|| {
+                    exchange.report(&format_args!("{:?}", error.error()));
+                    Refusal::BadGateway
+                }));
+            }
+        };
+    }
+    exchange.report(&"instances closed their connections before the request was sent");
+    Err(Refusal::Unavailable)
+}
+
+fn copy_of(request: &Request<Upload>) -> Request<Upload> {
+    let mut copy = Request::new(Upload::default());
+    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
+    copy
+}
+
+fn is_reset(error: &hyper::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe))
+}
+
+/// Waits until the app has not responded for too long, or the client has not sent more of its body.
+async fn expiry(options: &HttpOptions, upload: Option<&Mutex<Progress>>) -> Refusal {
+    let [of_app, of_client] = [options.timeout, options.client_timeout].map(Duration::from);
+    let sent = Instant::now();
+    let Some(upload) = upload else {
+        sleep_until(sent + of_app).await;
+        return Refusal::Timeout;
+    };
+    loop {
+        let (Progress { since, waits_for_client, .. }, now) = (*upload.lock(), Instant::now());
+        let (wait, refusal) =
+            if waits_for_client { (of_client, Refusal::SlowClient) } else { (of_app, Refusal::Timeout) };
+        if since.max(sent) + wait <= now {
+            return refusal;
+        }
+        // The side that is waited for may change meanwhile.
+        sleep_until((since.max(sent) + wait).min(now + of_app.min(of_client))).await;
+    }
+}
+
+/// Gets a connection to an instance of the request's route.
+///
+/// Holds the table until the request is counted as open: `acked_means_unused` depends on it.
+async fn borrow(exchange: &mut Exchange, choice: &Choice) -> Result<Borrowed, Refusal> {
+    let client = Arc::clone(&exchange.request.client);
+    let table: Arc<Table> = client.shared.active.table();
+    let found = match table.by_id(exchange.route()) {
+        Some(route) => connection_of(&client.shared, route, choice).await,
+        None => None,
+    };
+    match (found, choice) {
+        (Some(connection), _) => {
+            exchange.open(&connection.target);
+            Ok(connection)
+        }
+        (None, Choice::Only(_)) => {
+            exchange.report(&"the instance closed the connection without a response, and accepts no new one");
+            Err(Refusal::BadGateway)
+        }
+        (None, _) => {
+            exchange.report(&"no instance accepts connections");
+            Err(Refusal::Unavailable)
+        }
+    }
+}
+
+async fn connection_of(shared: &Shared, route: &Route, choice: &Choice) -> Option<Borrowed> {
+    let now = Instant::now();
+    let mut candidates = Candidates::new(shared, route);
+    if let Choice::Avoid(target) = choice {
+        candidates.avoid(target);
+    }
+    for backend in candidates {
+        let (target, version) = (&backend.target, backend.version);
+        let pooled = match choice {
+            Choice::Only(only) if !Arc::ptr_eq(only, target) => continue,
+            // An ejected target is admitted again by a new connection.
+            Choice::Any if !target.is_ejected() => Borrowed::pooled(target, version, now),
+            _ => None,
+        };
+        if pooled.is_some() {
+            return pooled;
+        }
+        let new = Box::pin(async {
+            let deadline = now + Duration::from(limits::EDGE_CONNECT_TOTAL);
+            let stream = connect::to(shared, deadline, route, target).await?;
+            crate::listener::set_keepalive(&stream);
+            Borrowed::new(target, version, stream).await.ok()
+        });
+        if let Some(connection) = new.await {
+            return Some(connection);
+        }
+    }
+    None
+}

@@ -1,0 +1,39 @@
+//! Connections that have switched to another protocol, such as WebSocket.
+
+use super::{client::Client, exchange::Exchange};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use std::time::Duration;
+
+/// The idle timeout is checked so many times within its length.
+const CHECKS: u32 = 4;
+
+/// Both connections of a request that was answered with 101.
+pub struct Tunnel {
+    pub client: OnUpgrade,
+    pub backend: OnUpgrade,
+    pub exchange: Box<Exchange>,
+}
+
+impl Tunnel {
+    /// Copies bytes in both directions until both have ended, one fails, or they are idle for too long.
+    pub async fn run(mut self: Box<Self>, client: &Client) {
+        let (Ok(front), Ok(back)) = (self.client.await, self.backend.await) else { return };
+        let (mut front, mut back) = (TokioIo::new(front), TokioIo::new(back));
+        let step = Duration::from(self.exchange.options.idle_timeout) / CHECKS;
+        let idle = async {
+            let mut quiet = 0;
+            while quiet < CHECKS {
+                let before = client.activity();
+                tokio::time::sleep(step).await;
+                quiet = if client.activity() == before { quiet + 1 } else { 0 };
+            }
+        };
+        tokio::select! {
+            copied = tokio::io::copy_bidirectional(&mut front, &mut back) => {
+                self.exchange.bytes = copied.map_or(0, |(_, down)| down);
+            }
+            () = idle => {}
+        }
+    }
+}
