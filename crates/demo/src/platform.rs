@@ -82,6 +82,7 @@ pub struct Platform {
     dir: PathBuf,
     api: u16,
     tls: u16,
+    http: u16,
     tcp: u16,
     agent_metrics: u16,
     edge_metrics: u16,
@@ -103,7 +104,7 @@ impl Platform {
             return Err(Failure("containers need root; run this as root or with sudo".into()));
         }
         fs::create_dir_all(dir).map_err(|error| Failure::new(format!("make {}", dir.display()), error))?;
-        let [api, tls, tcp, agent_metrics, edge_metrics] = free_ports()?;
+        let [api, tls, http, tcp, agent_metrics, edge_metrics] = free_ports()?;
         let dir =
             dir.canonicalize().map_err(|error| Failure::new(format!("find {}", dir.display()), error))?;
         let binary = binary.to_owned();
@@ -112,6 +113,7 @@ impl Platform {
             dir,
             api,
             tls,
+            http,
             tcp,
             agent_metrics,
             edge_metrics,
@@ -129,6 +131,16 @@ impl Platform {
     /// The data directory of one role.
     pub fn data(&self, role: Role) -> PathBuf {
         self.dir.join(role.as_str())
+    }
+
+    /// The edge's port for TLS.
+    pub fn tls_port(&self) -> u16 {
+        self.tls
+    }
+
+    /// The edge's port for plain HTTP.
+    pub fn http_port(&self) -> u16 {
+        self.http
     }
 
     /// The port of the TCP route.
@@ -247,6 +259,7 @@ impl Platform {
         let mut command = self.role(Role::Edge)?;
         let (tls, metrics) = (format!("127.0.0.1:{}", self.tls), format!("127.0.0.1:{}", self.edge_metrics));
         command.args(["--tls-listen", &tls, "--tcp-address", "127.0.0.1", "--edge-metrics", &metrics]);
+        command.args(["--http-listen", &format!("127.0.0.1:{}", self.http)]);
         let mut edge = self.enrolled(Role::Edge, &mut command)?;
         edge.wait_until("its listeners", START, || TcpStream::connect(self.figures_at(Role::Edge)).ok())?;
         self.processes.insert(Role::Edge, edge);
