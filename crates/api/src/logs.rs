@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use types::{EnvId, InstanceId, Name, NodeId, Timestamp};
 use utoipa::ToSchema;
 
-/// Where a process printed something.
+/// Where a line comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogStream {
@@ -22,6 +22,8 @@ pub enum LogStream {
     Stdout,
     /// Standard error.
     Stderr,
+    /// The access log: requests that edges have passed to the instance.
+    Access,
 }
 
 impl LogStream {
@@ -30,6 +32,15 @@ impl LogStream {
         match self {
             Self::Stdout => "stdout",
             Self::Stderr => "stderr",
+            Self::Access => "access",
+        }
+    }
+
+    /// What its lines begin with where they are shown as text.
+    pub const fn mark(self) -> &'static str {
+        match self {
+            Self::Stdout | Self::Stderr => "",
+            Self::Access => "[access] ",
         }
     }
 }

@@ -20,6 +20,7 @@
 //!                      lease ◄── acknowledged, draining    listener
 //! ```
 
+mod access_log;
 mod active_table;
 mod backend;
 mod client_hello;

@@ -1,8 +1,10 @@
 //! All limits. Hitting one gives a clear error, never a hang or a crash.
 
+mod access_log;
 mod host;
 mod http;
 
+pub use access_log::*;
 pub use host::*;
 pub use http::*;
 

@@ -220,6 +220,7 @@ impl Agent {
         let logs = &shared.containers.logs;
         tasks.spawn(logs::rotate(Arc::clone(logs)));
         tasks.spawn(logs::compress_and_evict(Arc::clone(logs), inner.pressure.subscribe()));
+        tasks.spawn(logs::receive_access(Arc::clone(logs), inner.plan.subscribe()));
         let offsets = AgentPaths::new(&inner.config.data_dir).deliveries;
         logs::forget_others(&offsets, &inner.config.logs_to);
         for delivery in &inner.deliveries {

@@ -248,7 +248,7 @@ impl Cursor {
             return Ok(Step::Ended);
         }
         let Some(log) = self.store.find(self.id, self.env) else { return Ok(Step::Ended) };
-        self.log = log;
+        self.log = log.of(self.log.writer);
         self.open_files(None)?;
         match self.files.first() {
             Some(first) => {

@@ -35,7 +35,11 @@ impl<'a> Record<'a> {
     pub(crate) fn parse(raw: &'a [u8]) -> Option<Self> {
         let mut parts = raw.splitn(4, |byte| *byte == b' ');
         let (time, stream, tag, text) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-        let stream = if stream == b"stderr" { LogStream::Stderr } else { LogStream::Stdout };
+        let stream = match stream {
+            b"stderr" => LogStream::Stderr,
+            b"access" => LogStream::Access,
+            _ => LogStream::Stdout,
+        };
         Some(Self { at: nanoseconds(time).unwrap_or(0), stream, ends: tag != b"P", text })
     }
 }
@@ -67,7 +71,7 @@ fn nanoseconds(time: &[u8]) -> Option<u64> {
 /// Joins records to lines.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Joiner {
-    open: [Option<Line>; 2],
+    open: [Option<Line>; 3],
 }
 
 impl Joiner {

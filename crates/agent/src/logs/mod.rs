@@ -1,6 +1,7 @@
 //! Logs of instances: stored by [`store`], read by [`cursor`], joined to [`lines`]. This module answers requests for logs,
 //! with the plain text, or with a JSON object for each line.
 
+mod access;
 mod cursor;
 mod deliver;
 mod lines;
@@ -8,22 +9,24 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use access::receive as receive_access;
 pub(crate) use deliver::{Delivery, deliver, forget_others};
 pub use deliver::{Receiver, UnknownReceiver};
 pub(crate) use store::Store;
 
-use api::{LogLine, LogRow, LogsAsk};
+use api::{LogLine, LogRow, LogStream, LogsAsk};
 use bytes::Bytes;
 use cursor::{Cursor, Step};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lines::{Joiner, Line};
 use rt::{Clock, SystemClock};
 use std::{
+    collections::VecDeque,
     io,
     sync::Arc,
     time::{Duration, Instant},
 };
-use store::{Position, pause};
+use store::{Position, Writer, pause};
 use tokio::sync::watch;
 use types::{limits, plan::Reason};
 
@@ -38,7 +41,7 @@ pub(crate) fn answer(store: Arc<Store>, ask: LogsAsk) -> BoxStream<'static, Byte
         let list = async move { tokio::task::spawn_blocking(move || list(&store, select.env)).await };
         return stream::once(async { list.await.unwrap_or_default() }).boxed();
     }
-    let open = tokio::task::spawn_blocking(move || LogReader::open(store, ask));
+    let open = tokio::task::spawn_blocking(move || Merged::open(&store, ask));
     let reader = stream::once(open).filter_map(|opened| async {
         match opened.ok()? {
             Ok(reader) => reader,
@@ -70,8 +73,8 @@ fn list(store: &Store, env: types::EnvId) -> Bytes {
 }
 
 /// The text of a log, until it ends.
-fn text_of(reader: LogReader) -> BoxStream<'static, Bytes> {
-    let next = |reader: Option<LogReader>| async move {
+fn text_of(reader: Merged) -> BoxStream<'static, Bytes> {
+    let next = |reader: Option<Merged>| async move {
         let mut reader = reader?;
         loop {
             let read = tokio::task::spawn_blocking(move || (reader.next(), reader)).await;
@@ -130,10 +133,60 @@ pub(crate) async fn compress_and_evict(store: Arc<Store>, pressure: watch::Recei
     }
 }
 
-/// Reads the lines of one request.
+/// Reads the lines of one request: output and access log, ordered by time.
+struct Merged {
+    logs: Vec<LogReader>,
+    /// The number of lines to skip, because each log begins with as many last lines as were requested of both.
+    skip: usize,
+    ask: LogsAsk,
+}
+
+impl Merged {
+    /// Opens the logs and finds the last lines. `None` if there is no log.
+    fn open(store: &Arc<Store>, ask: LogsAsk) -> io::Result<Option<Self>> {
+        let writers: &[Writer] = match ask.select.and_then(|select| select.stream) {
+            None => &[Writer::Monitor, Writer::Edge],
+            Some(LogStream::Access) => &[Writer::Edge],
+            Some(LogStream::Stdout | LogStream::Stderr) => &[Writer::Monitor],
+        };
+        let logs = writers.iter().map(|writer| LogReader::open(Arc::clone(store), ask, *writer));
+        let Some(logs) = logs.collect::<io::Result<Option<Vec<_>>>>()? else { return Ok(None) };
+        let skip = logs.iter().map(|log| log.tail).sum::<usize>().saturating_sub(ask.tail_lines as usize);
+        Ok(Some(Self { logs, skip, ask }))
+    }
+
+    /// The next part of the text.
+    fn next(&mut self) -> (Vec<u8>, Step) {
+        let mut text = Vec::new();
+        self.logs.iter_mut().filter(|log| log.step == Step::Idle).for_each(|log| log.step = Step::More);
+        while text.len() < PART {
+            self.logs.iter_mut().for_each(LogReader::fill);
+            let waiting = self.logs.iter_mut().filter(|log| !log.lines.is_empty());
+            let Some(line) = waiting.min_by_key(|log| log.lines[0].at).and_then(|log| log.lines.pop_front())
+            else {
+                let has_ended = self.logs.iter().all(|log| log.step == Step::Ended);
+                return (text, if has_ended { Step::Ended } else { Step::Idle });
+            };
+            match self.skip.checked_sub(1) {
+                Some(rest) => self.skip = rest,
+                None => write(&self.ask, &line, &mut text),
+            }
+        }
+        (text, Step::More)
+    }
+}
+
+/// Reads the lines of one log.
 struct LogReader {
     cursor: Cursor,
     joiner: Joiner,
+    /// Lines that are read, and the result of the last read.
+    lines: VecDeque<Line>,
+    step: Step,
+    /// Lines of this time or later are left out, in nanoseconds since 1970.
+    before: u64,
+    /// The number of last lines that it begins with.
+    tail: usize,
     /// The number of lines to skip before the requested last ones.
     skip: usize,
     ask: LogsAsk,
@@ -145,20 +198,26 @@ struct LogReader {
 
 impl LogReader {
     /// Opens the log and finds the last lines. `None` if there is no log.
-    fn open(store: Arc<Store>, ask: LogsAsk) -> io::Result<Option<Self>> {
+    fn open(store: Arc<Store>, ask: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
         let env = ask.select.map(|select| select.env);
         let Some(log) = store.find(ask.instance, env) else { return Ok(None) };
         let origin = store::origin(&log.dir);
         let env = env.or(origin.as_ref().map(|origin| origin.env_id));
         let since = ask.select.and_then(|select| select.since);
-        let mut cursor = Cursor::open((store, ask.instance, env), log, Position::default(), since)?;
-        let mut end = cursor.end();
-        if ask.select.is_some_and(|select| select.previous) {
-            end = origin.and_then(|origin| origin.run).map_or(end, |run| run.min(end));
+        let mut cursor =
+            Cursor::open((store, ask.instance, env), log.of(writer), Position::default(), since)?;
+        let (mut end, mut before) = (cursor.end(), u64::MAX);
+        let is_previous = ask.select.is_some_and(|select| select.previous);
+        if let Some(store::Origin { run: Some(run), run_began, .. }) = origin.filter(|_| is_previous) {
+            match writer {
+                Writer::Monitor => end = run.min(end),
+                Writer::Edge => before = run_began.map_or(0, |began| began.as_ms() * 1_000_000),
+            }
         }
         cursor.set_end(Some(end));
-        let joiner = Joiner::default();
-        let mut reader = Self { cursor, joiner, skip: 0, ask, is_following: false, idle: 0 };
+        let (joiner, lines, step) = (Joiner::default(), VecDeque::new(), Step::More);
+        let mut reader =
+            Self { cursor, joiner, lines, step, before, tail: 0, skip: 0, ask, is_following: false, idle: 0 };
         reader.find_tail()?;
         Ok(Some(reader))
     }
@@ -175,25 +234,25 @@ impl LogReader {
             self.joiner.flush().for_each(|line| count += usize::from(matches(&self.ask, &line)));
             // The first line of each stream may be incomplete.
             if start == 0 || count >= wanted.saturating_add(2) {
-                self.skip = count.saturating_sub(wanted);
+                self.tail = count.min(wanted);
+                self.skip = count - self.tail;
                 return self.cursor.seek_file(start);
             }
         }
     }
 
     fn read(&mut self, each: &mut dyn FnMut(Line)) -> io::Result<Step> {
-        let Self { cursor, joiner, ask, .. } = self;
+        let Self { cursor, joiner, ask, before, .. } = self;
         cursor.step(&mut |_, record| {
-            if let Some(line) = joiner.join(record).filter(|line| matches(ask, line)) {
+            if let Some(line) = joiner.join(record).filter(|line| line.at < *before && matches(ask, line)) {
                 each(line);
             }
         })
     }
 
-    /// The next part of the text.
-    fn next(&mut self) -> (Vec<u8>, Step) {
-        let mut text = Vec::new();
-        while text.len() < PART {
+    /// Reads until there is a line, or no more text.
+    fn fill(&mut self) {
+        while self.lines.is_empty() && self.step == Step::More {
             let (mut lines, follow) = (Vec::new(), self.ask.follow);
             let step = self.read(&mut |line| lines.push(line)).unwrap_or_else(|error| {
                 tracing::warn!(%error, "a log cannot be read to its end");
@@ -205,17 +264,16 @@ impl LogReader {
             self.idle = if step == Step::Idle { self.idle + 1 } else { 0 };
             let skipped = self.skip.min(lines.len());
             self.skip -= skipped;
-            lines[skipped..].iter().for_each(|line| write(&self.ask, line, &mut text));
+            self.lines.extend(lines.drain(skipped..));
             match step {
                 Step::More => {}
                 Step::Ended if follow && !self.is_following => {
                     self.is_following = true;
                     self.cursor.set_end(None);
                 }
-                step => return (text, step),
+                step => self.step = step,
             }
         }
-        (text, Step::More)
     }
 }
 
@@ -229,6 +287,7 @@ fn matches(ask: &LogsAsk, line: &Line) -> bool {
 
 fn write(ask: &LogsAsk, line: &Line, into: &mut Vec<u8>) {
     if !ask.select.is_some_and(|select| select.lines) {
+        into.extend_from_slice(line.stream.mark().as_bytes());
         into.extend_from_slice(&line.text);
         into.extend(line.ends.then_some(b'\n'));
         return;

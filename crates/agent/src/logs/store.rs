@@ -7,9 +7,13 @@
 //!  instances/ID/log       the current file of the monitor ─┐ hard links
 //!  instances/ID/log.tmp   its next file, still empty       ─┤
 //!  instances/ID/logs/     00000006.2097152.zst  00000007  00000008  origin.json
+//!  instances/ID/logs/access/   00000001.4194304.zst  00000002  current
 //!  logs/ENV/ID/           the directory `logs` of a deleted instance
 //! ```
 //! Files that the monitor does not write any more are compressed. Their name contains the size of the text.
+//!
+//! The agent writes the access log, to files of its own: the monitor does not always append, so it would overwrite the
+//! lines of another writer. And so requests do not evict what the instance has printed.
 //!
 //! Invariants: the newest [`limits::INSTANCE_LOG`] of text can always be read, however fast an instance writes. A file
 //! that the monitor may still open is never deleted: the monitor would exit, and the instance with it.
@@ -57,6 +61,9 @@ pub(crate) struct Origin {
     /// The start of the current run; `None` if it has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) run: Option<Position>,
+    /// When the last run began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) run_began: Option<Timestamp>,
     /// When the last run ended, and how.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ended: Option<(Timestamp, String)>,
@@ -74,6 +81,7 @@ impl Origin {
             began,
             runs: 0,
             run: None,
+            run_began: None,
             ended: None,
         }
     }
@@ -88,18 +96,47 @@ pub(crate) struct Part {
     pub(crate) compressed: Option<u64>,
 }
 
+/// Who writes a log. An instance has a log of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Writer {
+    /// Its output.
+    Monitor,
+    /// Its access log.
+    Edge,
+}
+
 /// The log of an instance.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
     pub(crate) dir: PathBuf,
     /// The paths of the instance; `None` if it is deleted.
     pub(crate) instance: Option<InstancePaths>,
+    pub(crate) writer: Writer,
+}
+
+impl Log {
+    /// From the log that [`Store::find`] returns, that of this writer.
+    pub(crate) fn of(self, writer: Writer) -> Self {
+        match writer {
+            Writer::Monitor => self,
+            Writer::Edge => {
+                Self { dir: self.dir.join(ACCESS), instance: self.instance.map(access_paths), writer }
+            }
+        }
+    }
+}
+
+/// The paths of an instance, with those of its access log in place of those of its output.
+fn access_paths(own: InstancePaths) -> InstancePaths {
+    let logs = own.logs.join(ACCESS);
+    InstancePaths { log: logs.join("current"), log_next: logs.join("next"), logs, ..own }
 }
 
 /// An instance that has a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) id: InstanceId,
+    pub(crate) writer: Writer,
     /// Its environment, if it is deleted.
     pub(crate) env: Option<EnvId>,
     /// Inode and size of the current file: they change when the instance writes.
@@ -137,6 +174,7 @@ impl Store {
         let mut origin = origin(&own.logs).unwrap_or_else(|| Origin::of(spec, now));
         origin.release = spec.release;
         origin.runs += 1;
+        origin.run_began = Some(now);
         origin.run = Some(Position { file: file.map_or(0, |part| part.number), offset: written.len() });
         write_origin(&own.logs, &origin)
     }
@@ -151,6 +189,29 @@ impl Store {
         if let Err(error) = write_origin(dir, &origin) {
             tracing::warn!(instance = %id, %error, "cannot record in its log how it ended");
         }
+    }
+
+    /// Adds records to the access log of an instance.
+    ///
+    /// # Errors
+    /// The instance has no log here, or the disk fails.
+    pub(crate) fn append_access(&self, id: InstanceId, records: &[u8]) -> io::Result<()> {
+        let own = access_paths(self.paths.instance(id));
+        let _held = self.current.lock();
+        let has_room = |log: Metadata| log.nlink() > 1 && log.len() < limits::LOG_FILE.bytes();
+        if !fs::metadata(&own.log).is_ok_and(has_room) {
+            if !own.logs.exists() {
+                fs::DirBuilder::new().mode(0o700).create(&own.logs)?;
+            }
+            let number = parts(&own.logs)?.last().map_or(1, |part| part.number + 1);
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&own.log_next)?;
+            // In this order: for readers, a numbered file that is not the current one has ended.
+            fs::rename(&own.log_next, &own.log)?;
+            fs::hard_link(&own.log, own.logs.join(format!("{number:08}")))?;
+        }
+        let written = OpenOptions::new().append(true).open(&own.log)?.write_all(records);
+        // Nothing may follow half a record.
+        written.inspect_err(|_| drop(fs::remove_file(&own.log)))
     }
 
     /// Prepares the next file of an instance, and makes its monitor use it if the current one is large. Returns whether
@@ -180,8 +241,10 @@ impl Store {
         for id in self.present() {
             let own = self.paths.instance(id);
             let _held = self.compression.lock();
-            if let Err(error) = compress(&own.logs, Some(&own), limits::INSTANCE_LOG.bytes()) {
-                tracing::debug!(instance = %id, %error, "its log cannot be compressed; retrying");
+            for own in [own.clone(), access_paths(own)] {
+                if let Err(error) = compress(&own.logs, Some(&own), limits::INSTANCE_LOG.bytes()) {
+                    tracing::debug!(instance = %id, %error, "its log cannot be compressed; retrying");
+                }
             }
         }
     }
@@ -227,7 +290,8 @@ impl Store {
             fs::remove_dir_all(&archived)?;
         }
         fs::rename(&own.logs, &archived)?;
-        compress(&archived, None, limits::INSTANCE_LOG.bytes())
+        compress(&archived, None, limits::INSTANCE_LOG.bytes())?;
+        compress(&archived.join(ACCESS), None, limits::INSTANCE_LOG.bytes())
     }
 
     fn archived(&self, env: EnvId, id: InstanceId) -> PathBuf {
@@ -243,10 +307,14 @@ impl Store {
             let _ = name_files(&own);
             let _ = Self::adopt(&own);
             let is_its = env.is_none_or(|env| origin(&own.logs).is_some_and(|found| found.env_id == env));
-            return is_its.then(|| Log { dir: own.logs.clone(), instance: Some(own) });
+            return is_its.then(|| Log {
+                dir: own.logs.clone(),
+                instance: Some(own),
+                writer: Writer::Monitor,
+            });
         }
         let dir = self.archived(env?, id);
-        dir.exists().then_some(Log { dir, instance: None })
+        dir.exists().then_some(Log { dir, instance: None, writer: Writer::Monitor })
     }
 
     /// The origins of all logs, or of those of one environment, and whether the instance is deleted.
@@ -264,16 +332,23 @@ impl Store {
         known.filter(|(_, origin, _)| env.is_none_or(|env| origin.env_id == env)).collect()
     }
 
-    /// All instances that have a log.
+    /// The logs of all instances.
     pub(crate) fn ids(&self) -> Vec<Listed> {
-        let present = self.present().into_iter().filter_map(|id| {
-            let log = fs::metadata(&self.paths.instance(id).log).ok()?;
-            Some(Listed { id, env: None, version: (log.ino(), log.len()) })
+        let both = |id| [(id, Writer::Monitor), (id, Writer::Edge)];
+        let present = self.present().into_iter().flat_map(both).filter_map(|(id, writer)| {
+            let own = self.paths.instance(id);
+            let log =
+                fs::metadata(if writer == Writer::Edge { access_paths(own).log } else { own.log }).ok()?;
+            Some(Listed { id, writer, env: None, version: (log.ino(), log.len()) })
         });
         let gone = names(&self.paths.logs).into_iter().filter_map(|name| name.parse::<EnvId>().ok());
         let gone = gone.flat_map(|env| {
             let ids = names(&self.paths.logs.join(env.to_string())).into_iter();
-            ids.filter_map(move |id| Some(Listed { id: id.parse().ok()?, env: Some(env), version: (0, 0) }))
+            let logs = ids.filter_map(|id| id.parse().ok()).flat_map(both);
+            logs.filter(move |(id, writer)| {
+                *writer == Writer::Monitor || self.archived(env, *id).join(ACCESS).exists()
+            })
+            .map(move |(id, writer)| Listed { id, writer, env: Some(env), version: (0, 0) })
         });
         present.chain(gone).collect()
     }
@@ -285,7 +360,8 @@ impl Store {
             let dir = self.paths.logs.join(&env);
             for name in names(&dir) {
                 let path = dir.join(name);
-                let size = parts(&path).unwrap_or_default().iter().map(size).sum::<u64>() + 4096;
+                let files = [parts(&path), parts(&path.join(ACCESS))].into_iter().flatten().flatten();
+                let size = files.map(|part| size(&part)).sum::<u64>() + 4096;
                 let ended = fs::metadata(path.join(ORIGIN)).map_or(Timestamp::ZERO, |found| modified(&found));
                 archived.push(ArchivedLog { env: env.clone(), path, size, ended });
             }
@@ -335,6 +411,7 @@ fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBu
 }
 
 const ORIGIN: &str = "origin.json";
+const ACCESS: &str = "access";
 
 /// Reads the origin of the log in a directory.
 pub(crate) fn origin(dir: &Path) -> Option<Origin> {
@@ -367,7 +444,14 @@ fn is_file(part: &Part, file: &Metadata) -> bool {
 /// The log files in a directory, the oldest first.
 pub(crate) fn parts(dir: &Path) -> io::Result<Vec<Part>> {
     let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir)? {
+    let entries = match fs::read_dir(dir) {
+        // Most instances have no access log.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && dir.ends_with(ACCESS) => {
+            return Ok(Vec::new());
+        }
+        entries => entries?,
+    };
+    for entry in entries {
         let name = entry?.file_name();
         let mut words = name.to_str().unwrap_or_default().split('.');
         let Some(number) = words.next().and_then(|word| word.parse().ok()) else { continue };

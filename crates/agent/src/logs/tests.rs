@@ -171,3 +171,67 @@ async fn a_monitor_buffers_output_without_an_agent() {
     }
     assert_eq!(read(&store, ask(10)).await, "one\ntwo\nthree\n");
 }
+
+/// Sends a batch as an edge does. Returns the number of lines that were not stored.
+async fn send_access(network: u64, lines: &[(InstanceId, &str)]) -> u32 {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let mut batch = Vec::new();
+    lines.iter().for_each(|(instance, line)| types::access_log::push(&mut batch, *instance, line));
+    let mut agent =
+        tokio::net::UnixStream::connect(types::access_log::socket(network)).await.expect("it listens");
+    agent.write_all(&batch).await.expect("sent");
+    agent.shutdown().await.expect("closed");
+    agent.read_u32().await.expect("an answer")
+}
+
+#[tokio::test]
+async fn an_edge_writes_only_to_logs_that_exist() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (store, _) = store(dir.path());
+    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
+    let (network, other) = (u64::from(std::process::id()), InstanceId::from_u128(2));
+    let lines = [(ID, "GET /"), (other, "GET /other")];
+    tokio::select! {
+        biased;
+        () = access::listen(&store, network) => unreachable!("it listens forever"),
+        refused = send_access(network, &lines) => assert_eq!(refused, 1),
+    }
+    assert_eq!(store.present(), [ID]);
+    let line = chosen(&store, LogSelect { lines: true, ..select() }).await;
+    let line: LogLine = serde_json::from_str(&line).expect("one line");
+    assert_eq!((line.stream, line.text.as_str()), (LogStream::Access, "GET /"));
+    assert!(SystemClock.now().as_ms().abs_diff(line.at / 1_000_000) < 60_000, "{line:?}");
+}
+
+#[tokio::test]
+async fn the_access_log_is_merged_with_the_output_by_time() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (store, own) = store(dir.path());
+    let request = |second: &str, text: &str| {
+        let record = format!("2026-11-20T22:00:{second}00000000+00:00 access F {text}\n");
+        store.append_access(ID, record.as_bytes()).expect("stored");
+    };
+    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
+    let mut monitor = Monitor::begin(own.clone());
+    let mut followed = answer(Arc::clone(&store), LogsAsk { follow: true, ..ask(9) });
+    monitor.line("one");
+    assert_eq!(followed.next().await.expect("a line"), "one\n");
+    request("01.5", "a");
+    assert_eq!(followed.next().await.expect("a line"), "[access] a\n");
+    monitor.line("two");
+    store.begin(ID, &fixtures::spec(1), Timestamp::from_ms(1_795_212_002_100)).expect("begun again");
+    request("02.5", "b");
+    monitor.line("three");
+    assert_eq!(read(&store, ask(3)).await, "two\n[access] b\nthree\n");
+    assert_eq!(chosen(&store, LogSelect { previous: true, ..select() }).await, "one\n[access] a\ntwo\n");
+    let only = |stream| LogSelect { stream: Some(stream), ..select() };
+    assert_eq!(chosen(&store, only(LogStream::Access)).await, "[access] a\n[access] b\n");
+    let large = "x".repeat(limits::LOG_FILE.bytes() as usize);
+    (0..5).for_each(|_| request("04.0", &large));
+    request("05.0", "last");
+    store.archive(ID, Timestamp::ZERO).expect("archived");
+    std::fs::remove_dir_all(&own.dir).expect("removed");
+    let kept = chosen(&store, select()).await.replace(&large, "large");
+    assert_eq!(kept, format!("one\ntwo\nthree\n{}[access] last\n", "[access] large\n".repeat(3)));
+    assert!(followed.collect::<Vec<_>>().await.concat().ends_with(b"[access] last\n"));
+}

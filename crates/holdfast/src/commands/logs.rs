@@ -84,6 +84,9 @@ pub struct LogsArgs {
     /// Only print standard error
     #[arg(long)]
     pub stderr: bool,
+    /// Only print the access log, which routes with `http = { access_log = true }` have
+    #[arg(long, conflicts_with_all = ["stdout", "stderr"])]
+    pub access: bool,
     /// The number of last lines of each instance [default: 100, or all with --since]
     #[arg(long, short = 'n', value_name = "LINES")]
     pub tail: Option<u32>,
@@ -266,7 +269,7 @@ fn source(
     let stream = match (args.stdout, args.stderr) {
         (true, false) => Some(LogStream::Stdout),
         (false, true) => Some(LogStream::Stderr),
-        _ => None,
+        _ => args.access.then_some(LogStream::Access),
     };
     let query = LogsQuery {
         tail: Some(tail),
@@ -389,6 +392,7 @@ fn text(source: &Source, line: &LogLine, mark: Mark, timestamps: bool) -> Vec<u8
     if timestamps && line.at > 0 {
         text.extend_from_slice(format!("{} ", time(line.at)).as_bytes());
     }
+    text.extend_from_slice(line.stream.mark().as_bytes());
     text.extend_from_slice(&line.bytes());
     text.push(b'\n');
     text

@@ -4,7 +4,7 @@ use super::{
     super::{
         cursor::{Cursor, Step},
         lines::{Joiner, Line},
-        store::{Listed, Position, Store, origin},
+        store::{Listed, Position, Store, Writer, origin},
     },
     Entry,
 };
@@ -28,6 +28,8 @@ const SHARE: usize = 512 << 10;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Offsets {
     instances: BTreeMap<InstanceId, Offset>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    access: BTreeMap<InstanceId, Offset>,
     /// False before the first batch. Logs of instances that were deleted before that are not delivered.
     #[serde(default)]
     has_begun: bool,
@@ -43,6 +45,13 @@ struct Offset {
 }
 
 impl Offsets {
+    fn of(&mut self, writer: Writer) -> &mut BTreeMap<InstanceId, Offset> {
+        match writer {
+            Writer::Monitor => &mut self.instances,
+            Writer::Edge => &mut self.access,
+        }
+    }
+
     /// Reads a file. If it is missing or damaged, nothing was delivered.
     pub(super) fn read(path: &Path) -> Self {
         std::fs::read(path).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
@@ -71,9 +80,9 @@ pub(super) struct Collector {
     /// How much was delivered.
     pub(super) offsets: Offsets,
     /// The version of each log that was read to its end.
-    finished: HashMap<InstanceId, (u64, u64)>,
-    /// The last instance in the previous batch. The next one starts with its successor.
-    last: Option<InstanceId>,
+    finished: HashMap<(InstanceId, Writer), (u64, u64)>,
+    /// The last log in the previous batch. The next one starts with its successor.
+    last: Option<(InstanceId, Writer)>,
 }
 
 impl Collector {
@@ -86,30 +95,33 @@ impl Collector {
         let (mut batch, mut offsets) = (Batch::default(), self.offsets.clone());
         let mut listed = self.store.ids();
         offsets.instances.retain(|id, _| listed.iter().any(|one| one.id == *id));
+        offsets.access.retain(|id, _| listed.iter().any(|one| one.id == *id));
         if !offsets.has_begun {
             for one in listed.iter().filter(|one| one.env.is_some()) {
-                offsets.instances.insert(one.id, Offset { done: true, ..Offset::default() });
+                offsets.of(one.writer).insert(one.id, Offset { done: true, ..Offset::default() });
             }
             offsets.has_begun = true;
         }
-        listed.sort_by_key(|one| (self.last.is_some_and(|last| one.id <= last), one.id));
+        listed.sort_by_key(|one| {
+            (self.last.is_some_and(|last| (one.id, one.writer) <= last), one.id, one.writer)
+        });
         let mut size = 0;
-        for Listed { id, env, version } in listed {
-            let offset = offsets.instances.get(&id).copied().unwrap_or_default();
-            if offset.done || env.is_none() && self.finished.get(&id) == Some(&version) {
+        for Listed { id, writer, env, version } in listed {
+            let offset = offsets.of(writer).get(&id).copied().unwrap_or_default();
+            if offset.done || env.is_none() && self.finished.get(&(id, writer)) == Some(&version) {
                 continue;
             }
             if size >= BATCH {
                 break;
             }
-            self.last = Some(id);
-            match self.take(id, env, offset.next, &mut batch) {
+            self.last = Some((id, writer));
+            match self.take((id, writer), env, offset.next, &mut batch) {
                 Ok(Taken { text, next, step }) => {
                     size += text;
                     let done = step == Step::Ended && env.is_some();
-                    offsets.instances.insert(id, Offset { next, done });
+                    offsets.of(writer).insert(id, Offset { next, done });
                     if step == Step::Idle {
-                        self.finished.insert(id, version);
+                        self.finished.insert((id, writer), version);
                     }
                 }
                 Err(error) => {
@@ -121,10 +133,10 @@ impl Collector {
         batch
     }
 
-    /// Reads the share of one instance, starting at `from`.
+    /// Reads the share of one log, starting at `from`.
     fn take(
         &self,
-        id: InstanceId,
+        (id, writer): (InstanceId, Writer),
         env: Option<EnvId>,
         from: Position,
         batch: &mut Batch,
@@ -133,7 +145,7 @@ impl Collector {
         let Some(log) = self.store.find(id, env) else { return Ok(nothing) };
         let Some(found) = origin(&log.dir) else { return Ok(nothing) };
         let (origin, is_gone) = (Arc::new(found), log.instance.is_none());
-        let mut cursor = Cursor::open((Arc::clone(&self.store), id, env), log, from, None)?;
+        let mut cursor = Cursor::open((Arc::clone(&self.store), id, env), log.of(writer), from, None)?;
         let mut joiner = Joiner::default();
         let entry = |line: Line| Entry { instance: id, origin: Arc::clone(&origin), line };
         if cursor.has_gap() {

@@ -43,9 +43,10 @@ fn write(host: &str, Entry { instance, origin, line }: &Entry, into: &mut Vec<u8
     let super::super::store::Origin { org, app, env, process, release, .. } = &**origin;
     // Names need no escaping. Those in the header are truncated to the limits of syslog.
     let release = release.map_or(String::new(), |release| format!(" release=\"{release}\""));
+    let stream = if line.stream == LogStream::Access { " stream=\"access\"" } else { "" };
     let head = format!(
         "<{priority}>1 {time} {host} {app:.48} {instance} {process:.32} \
-         [{DATA} org=\"{org}\" app=\"{app}\" env=\"{env}\" process=\"{process}\"{release} instance=\"{instance}\"] "
+         [{DATA} org=\"{org}\" app=\"{app}\" env=\"{env}\" process=\"{process}\"{release} instance=\"{instance}\"{stream}] "
     );
     into.extend_from_slice(format!("{} {head}", head.len() + line.text.len()).as_bytes());
     into.extend_from_slice(&line.text);

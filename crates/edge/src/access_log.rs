@@ -1,0 +1,165 @@
+//! Sends access logs to the agents of instances ([`types::access_log`]), without the control plane.
+//!
+//! A request never waits for its line. Each agent has a bounded queue, and a task while that has lines.
+
+use parking_lot::Mutex;
+use std::{
+    collections::HashMap,
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::UnixStream,
+    time::{sleep, timeout},
+};
+use tokio_util::task::TaskTracker;
+use types::{InstanceId, access_log, limits};
+
+/// The access logs of an edge.
+#[derive(Debug, Default)]
+pub(crate) struct AccessLog {
+    queues: Arc<Queues>,
+    senders: TaskTracker,
+}
+
+#[derive(Debug, Default)]
+struct Queues {
+    /// By the network of the agent. An entry exists as long as its sender runs.
+    batches: Mutex<HashMap<u64, Batch>>,
+    dropped: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Batch {
+    text: Vec<u8>,
+    lines: u64,
+}
+
+impl AccessLog {
+    pub(crate) fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a line to the log of the instance at `address`. Must be called within a tokio runtime.
+    pub(crate) fn write(&self, instance: InstanceId, address: SocketAddr, line: &str) {
+        let SocketAddr::V6(address) = address else { return self.queues.drop_lines(1) };
+        let network = access_log::node_network(*address.ip());
+        let mut batches = self.queues.batches.lock();
+        let has_sender = batches.contains_key(&network);
+        let batch = batches.entry(network).or_default();
+        let before = batch.text.len();
+        access_log::push(&mut batch.text, instance, line);
+        if batch.text.len() <= limits::ACCESS_LOG_BATCH {
+            batch.lines += 1;
+        } else {
+            batch.text.truncate(before);
+            self.queues.drop_lines(1);
+        }
+        drop(batches);
+        if !has_sender {
+            self.senders.spawn(Arc::clone(&self.queues).send_all(network));
+        }
+    }
+
+    /// The number of lines that no agent has stored, and none will.
+    pub(crate) fn dropped(&self) -> u64 {
+        self.queues.dropped.load(Ordering::Relaxed)
+    }
+
+    /// Waits a moment until the last lines are sent. For an edge that stops.
+    pub(crate) async fn flush(&self) {
+        self.senders.close();
+        timeout(limits::ACCESS_LOG_FLUSH.into(), self.senders.wait()).await.ok();
+    }
+}
+
+impl Queues {
+    fn drop_lines(&self, count: u64) {
+        self.dropped.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Sends batches to one agent until there are no more lines.
+    async fn send_all(self: Arc<Self>, network: u64) {
+        let socket = access_log::socket(network);
+        sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+        while let Some(batch) = self.take(network) {
+            let mut error = io::Error::from(io::ErrorKind::TimedOut);
+            let attempts = async {
+                loop {
+                    match send(&socket, &batch.text).await {
+                        Ok(refused) => return refused,
+                        Err(last) => error = last,
+                    }
+                    sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+                }
+            };
+            let sent = timeout(limits::ACCESS_LOG_WAIT.into(), attempts).await;
+            if let Ok(refused) = sent {
+                self.drop_lines(refused.into());
+            } else {
+                self.drop_lines(batch.lines);
+                tracing::warn!(
+                    lines = batch.lines, %error,
+                    "access logs are dropped: the agent of their instances must run on this machine, and the edge as root"
+                );
+            }
+            sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+        }
+    }
+
+    /// The next batch. Without one, the queue is removed.
+    fn take(&self, network: u64) -> Option<Batch> {
+        let mut batches = self.batches.lock();
+        let batch = batches.remove(&network).filter(|batch| batch.lines > 0)?;
+        batches.insert(network, Batch::default());
+        Some(batch)
+    }
+}
+
+/// Sends a batch. Returns the number of lines that the agent has not stored.
+async fn send(socket: &str, batch: &[u8]) -> io::Result<u32> {
+    let mut agent = UnixStream::connect(socket).await?;
+    // Any user can take a name that is free.
+    if agent.peer_cred()?.uid() != 0 {
+        return Err(io::Error::other("the agent's socket belongs to a user who is not root"));
+    }
+    agent.write_all(batch).await?;
+    agent.shutdown().await?;
+    agent.read_u32().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::Ipv6Addr;
+    use tokio::net::UnixListener;
+
+    const ID: InstanceId = InstanceId::from_u128(1);
+
+    #[tokio::test]
+    async fn lines_wait_for_their_agent_and_each_is_stored_or_counted() {
+        let address = Ipv6Addr::from_bits(u128::from(std::process::id()) << 64 | 2);
+        let (log, line) = (AccessLog::new(), "x".repeat(1000));
+        (0..3000).for_each(|_| log.write(ID, (address, 80).into(), &line));
+        let overflow = log.dropped();
+        assert!((900..1100).contains(&overflow), "{overflow}");
+        sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+        let agent = UnixListener::bind(access_log::socket(access_log::node_network(address))).expect("free");
+        // The first agent ends before it answers.
+        drop(agent.accept().await.expect("a connection"));
+        let (mut edge, _) = agent.accept().await.expect("another one");
+        let mut batch = String::new();
+        edge.read_to_string(&mut batch).await.expect("a batch");
+        assert_eq!(access_log::entries(&batch).count() as u64, 3000 - overflow);
+        edge.write_u32(7).await.expect("answered");
+        log.senders.close();
+        log.senders.wait().await;
+        assert_eq!(log.dropped(), overflow + 7);
+        assert!(log.queues.batches.lock().is_empty());
+    }
+}
