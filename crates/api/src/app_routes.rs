@@ -35,6 +35,9 @@ pub struct RouteRow {
     /// Why edges do not listen for it, if some do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
+    /// For `tls`: which hosts of other apps its certificate covers. Browsers may send their requests to this route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// One instance behind a route.
@@ -67,6 +70,6 @@ impl Listed for RouteRow {
         ("Port", |route, _| Cell::text(format!("{}:{}", route.process, route.port))),
         ("State", |route, _| Cell::text(&route.state)),
         ("Backends", |route, _| Cell::text(route.backends.len())),
-        ("Why", |route, _| Cell::maybe(route.why.as_ref())),
+        ("Why", |route, _| Cell::maybe(route.why.as_ref().or(route.warning.as_ref()))),
     ];
 }

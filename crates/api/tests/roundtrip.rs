@@ -94,6 +94,7 @@ impl Seed {
     fn route(&self) -> RouteRow {
         RouteRow {
             id: RouteId::from_u128(self.bits),
+            warning: self.maybe(self.text.clone()),
             app: self.name.clone(),
             env: self.name.clone(),
             process: self.name.clone(),

@@ -269,6 +269,7 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         notes: BTreeMap::new(),
         draining: shared.active.draining(),
         ports: Listening {
+            certified: std::collections::BTreeSet::new(),
             own: shared.ports.own.clone(),
             others: others.clone(),
             http: Some(Default::default()),

@@ -237,6 +237,8 @@ pub const LOG_READERS: usize = 16;
 pub const LOG_POLL: DurationMs = DurationMs::from_ms(100);
 /// Between two looks at whether a port that did not speak what its route promises does now.
 pub const ROUTE_CHECK: DurationMs = DurationMs::from_secs(60);
+/// That time doubles, up to this.
+pub const ROUTE_CHECK_MOST: DurationMs = DurationMs::from_secs(3600);
 /// What an edge marks its listening sockets with (`SO_MARK`): the firewall of instances lets connections to
 /// them pass like all others. It has none of the bits that kube-proxy, Cilium and Tailscale use.
 pub const EDGE_MARK: u32 = 0x4800_0000;

@@ -564,6 +564,9 @@ pub struct Listening {
     /// By other programs. Edges only.
     #[serde(default)]
     pub others: BTreeSet<u16>,
+    /// Other hosts that the certificates of instances behind TLS routes are for. Agents only.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub certified: BTreeSet<(InstanceId, HostPattern)>,
     /// Where it serves HTTP routes. Edges only; older versions serve none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpListeners>,

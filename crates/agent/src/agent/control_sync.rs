@@ -111,7 +111,7 @@ impl Inner {
                 running: self.running(),
                 notes: self.notes(),
                 draining: Vec::new(),
-                ports: Listening { own: own.clone(), ..Listening::default() },
+                ports: Listening { own: own.clone(), certified: self.certified(), ..Listening::default() },
                 images: new_images.clone(),
             };
             let mut pause = Duration::from(limits::LEASE_RENEW);

@@ -49,7 +49,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use types::{
-    Generation, InstanceId,
+    Generation, HostPattern, InstanceId,
     history::Held,
     limits,
     plan::{Change, NodePlan, Reason},
@@ -288,6 +288,15 @@ impl Inner {
     fn running(&self) -> Vec<InstanceId> {
         let all = self.supervised.lock();
         all.iter().filter(|(_, one)| one.status.lock().is_running).map(|(id, _)| *id).collect()
+    }
+
+    /// Other hosts that the certificates of instances are for.
+    fn certified(&self) -> BTreeSet<(InstanceId, HostPattern)> {
+        let all = self.supervised.lock();
+        let names = all
+            .iter()
+            .flat_map(|(id, one)| one.status.lock().certified.clone().into_iter().map(|name| (*id, name)));
+        names.take(limits::NODE_CERTIFICATE_NAMES).collect()
     }
 
     /// Notes for users about instances that run or are starting. Also counts new out-of-memory kills.

@@ -1,8 +1,8 @@
 //! The status of running instances, which is reported with the lease.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use types::{EnvId, Name, limits, plan::InstanceSpec};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{EnvId, HostPattern, Name, limits, plan::InstanceSpec};
 
 /// The status of one instance, shared by its supervisor and the lease.
 #[derive(Debug, Default)]
@@ -13,7 +13,9 @@ pub(crate) struct InstanceStatus {
     /// Notes about how it was started.
     pub(crate) notes: Vec<String>,
     /// Routes that cannot work with the protocol of the app.
-    pub(crate) wrong_routes: Option<String>,
+    pub(crate) wrong_routes: Vec<String>,
+    /// Other hosts that the certificates at the ports of its TLS routes are for.
+    pub(crate) certified: BTreeSet<HostPattern>,
     /// Data that a restart would lose.
     pub(crate) lost_at_restart: Option<String>,
 }
@@ -34,8 +36,8 @@ impl InstanceStatus {
             count => Some(format!("{count} processes were killed at its memory cap; it went on")),
         };
         let unclean_stop = unclean_stop.map(|text| format!("the instance before it {text}"));
-        let all = [self.lost_at_restart.clone(), self.wrong_routes.clone(), killed, unclean_stop];
-        let all = all.into_iter().flatten().chain(self.notes.iter().cloned());
+        let all = self.lost_at_restart.iter().chain(&self.wrong_routes).cloned();
+        let all = all.chain(killed).chain(unclean_stop).chain(self.notes.iter().cloned());
         all.take(limits::INSTANCE_NOTES).collect()
     }
 }

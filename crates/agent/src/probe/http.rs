@@ -1,5 +1,6 @@
 //! HTTP probes: one GET request, with advice in the error message.
 
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -55,6 +56,44 @@ where
     Err(request.refusal(code, &answer))
 }
 
+/// As [`get`], in HTTP/2 without TLS.
+///
+/// # Errors
+/// The problem and its remedy.
+pub(crate) async fn get_http2<S>(stream: S, request: Request<'_>) -> Result<(), String>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (path, mut headers) = (request.path, request.all_headers());
+    let host = headers.remove("host").map_or(request.host, |(_, host)| host);
+    let head = hyper::Request::get(format!("http://{host}{path}"));
+    let head = headers.into_values().fold(head, |head, (name, value)| head.header(name, value));
+    let sent = head.body(String::new()).map_err(|error| format!("GET {path}: {error}"))?;
+    let failed = |error: hyper::Error| format!("GET {path} in HTTP/2: {error}; {NOT_HTTP2}");
+    let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+    let (mut sender, connection) = shaken.await.map_err(failed)?;
+    // It ends when the sender is dropped.
+    tokio::spawn(connection);
+    let (head, mut body) = sender.send_request(sent).await.map_err(failed)?.into_parts();
+    let rest = async move {
+        use hyper::body::Body as _;
+        while let Some(Ok(_)) =
+            std::future::poll_fn(|context| std::pin::Pin::new(&mut body).poll_frame(context)).await
+        {}
+    };
+    tokio::spawn(timeout(Duration::from(limits::PROBE_REST), rest));
+    match head.status.as_u16() {
+        code if request.expected.contains(code) => Ok(()),
+        code if head.headers.contains_key("grpc-status") => Err(format!("GET {path}: status {code}; {GRPC}")),
+        code => Err(request.refusal(Some(code), &[])),
+    }
+}
+
+/// Whether an answer in plain HTTP says that the port is for TLS, as those of nginx, Apache and Go do.
+pub(super) fn names_tls(answer: &str) -> bool {
+    answer.contains("HTTPS") || answer.contains("SSL-enabled")
+}
+
 /// Reads more of the answer. Returns false at its end or at the size limit.
 async fn read(stream: &mut (impl AsyncRead + Unpin), answer: &mut Vec<u8>) -> std::io::Result<bool> {
     let mut chunk = [0; 1024];
@@ -64,7 +103,8 @@ async fn read(stream: &mut (impl AsyncRead + Unpin), answer: &mut Vec<u8>) -> st
 }
 
 impl Request<'_> {
-    fn text(&self) -> String {
+    /// The headers, by their names in lower case.
+    fn all_headers(&self) -> BTreeMap<String, (&str, &str)> {
         let mut headers: BTreeMap<String, (&str, &str)> = BTreeMap::new();
         for (name, value) in [("Host", self.host), ("User-Agent", "holdfast-probe"), ("Accept", "*/*")] {
             headers.insert(name.to_ascii_lowercase(), (name, value));
@@ -72,6 +112,11 @@ impl Request<'_> {
         for (name, value) in self.headers {
             headers.insert(name.to_ascii_lowercase(), (name, value));
         }
+        headers
+    }
+
+    fn text(&self) -> String {
+        let mut headers = self.all_headers();
         headers.insert("connection".into(), ("Connection", "close"));
         let lines: String = headers.values().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         format!("GET {} HTTP/1.1\r\n{lines}\r\n", self.path)
@@ -81,11 +126,11 @@ impl Request<'_> {
     fn refusal(&self, code: Option<u16>, answer: &[u8]) -> String {
         let path = self.path;
         let text = String::from_utf8_lossy(answer);
-        let speaks_tls =
-            answer.starts_with(&[0x15, 3]) || text.contains("HTTPS") || text.contains("SSL-enabled");
+        let speaks_tls = answer.starts_with(&[0x15, 3]) || names_tls(&text);
         let Some(code) = code else {
             return match answer {
                 _ if speaks_tls => format!("GET {path}: the port speaks TLS; {HTTPS}"),
+                [0, _, _, 4 | 7, ..] => format!("GET {path}: the port speaks HTTP/2; {HTTP2}"),
                 [] if self.is_proxied => format!("GET {path}: closed without an answer; {PROXIED}"),
                 [] => format!("GET {path}: closed without an answer; {UNPROXIED}"),
                 _ => format!("GET {path}: not an HTTP answer: {:?}", quote(&text)),
@@ -117,6 +162,9 @@ impl Request<'_> {
 }
 
 const HTTPS: &str = "set health.scheme = \"https\"";
+const HTTP2: &str = "set protocol = \"h2c\" on a port that has an http route, else health.type = \"tcp\"";
+const GRPC: &str = "gRPC servers answer no GET: set health.type = \"tcp\"";
+const NOT_HTTP2: &str = "an app that speaks HTTP/1.1 needs protocol = \"http\" on the port, and a gRPC server health.type = \"tcp\"";
 const PROXIED: &str =
     "its route sends a PROXY header first: an app that does not read it needs proxy_protocol = \"off\"";
 const UNPROXIED: &str = "if the app expects a PROXY header, set proxy_protocol on the route to this port";
@@ -213,6 +261,27 @@ mod tests {
         assert!(exchange(chunked, plain()).await.0.expect_err("503").contains("503 (nope)"));
         assert!(exchange(b"", plain()).await.0.expect_err("closed").contains("PROXY header"));
         assert!(exchange(b"SSH-2.0-x\r\n", plain()).await.0.expect_err("SSH").contains("SSH-2.0"));
+    }
+
+    #[tokio::test]
+    async fn an_http2_server_is_asked_in_http2() {
+        let ask = async |path| {
+            let (near, far) = duplex(64 << 10);
+            let service = hyper::service::service_fn(|request: hyper::Request<_>| {
+                let status = if request.uri() == "http://shop.test/up" { 200 } else { 503 };
+                std::future::ready(hyper::Response::builder().status(status).body(String::from("text")))
+            });
+            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            let served = tokio::spawn(server.serve_connection(TokioIo::new(far), service));
+            let result = get_http2(near, Request { path, host: "shop.test", ..plain() }).await;
+            // The probe closes its connection.
+            let _ = served.await.expect("no panic");
+            result
+        };
+        assert_eq!(ask("/up").await, Ok(()));
+        assert_eq!(ask("/down").await.expect_err("503"), "GET /down: status 503; expected 200-399");
+        let settings = exchange(b"\0\0\0\x04\0\0\0\0\0", plain()).await.0;
+        assert!(settings.expect_err("HTTP/2").contains("h2c"));
     }
 
     #[tokio::test]

@@ -17,6 +17,7 @@ mod http;
 mod namespace;
 mod ports;
 mod prober;
+mod protocol;
 mod tls;
 
 pub(crate) use namespace::Namespace;

@@ -5,6 +5,7 @@ use super::{
     http::{self, Request},
     namespace::Namespace,
     ports::{Own, Ports},
+    protocol::{self, Protocol},
     tls,
 };
 use crate::{
@@ -23,7 +24,7 @@ use tokio::{
 };
 use types::{
     InstanceId, limits,
-    manifest::{Health, HealthKind, ProxyProtocol, Scheme},
+    manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, Scheme},
     plan::{Change, Defaults, InstanceSpec, RoutedPort},
     proxy_header,
 };
@@ -89,51 +90,80 @@ impl<'a> Prober<'a> {
         }
     }
 
-    /// Checks whether the app uses TLS on the ports of TLS routes, until it does on all of them. Otherwise the status has a
-    /// message, because such an app can be healthy while its clients get no answer.
+    /// Checks whether the ports of routes speak what the routes need, until all do. Otherwise the status has a note,
+    /// because such an app can be healthy while its clients get no answer.
     async fn check_routes(&self) {
-        let mut is_repeated = false;
-        loop {
-            let mut wrong = Vec::new();
-            for (name, routed) in &self.spec.routed {
-                let (Some(host), Some(port)) = (&routed.host, self.spec.ports.get(name)) else { continue };
-                if let Err(why) = self.speaks_tls(*port, host.as_str(), routed).await {
-                    wrong.push(format!(
-                        "the route {host} needs TLS at port {port}, and {why}: its clients get no answer; \
-                         let the app speak TLS there, or give the route a port of its own (mode = \"tcp\")"
-                    ));
+        let mut unproven = Vec::new();
+        for (name, routed) in &self.spec.routed {
+            let Some(port) = self.spec.ports.get(name).copied() else { continue };
+            unproven.extend(routed.host.as_ref().map(|host| (host.as_str(), port, routed, Protocol::Tls)));
+            let is_probed = self.probed_port().is_some_and(|(health, probed)| {
+                (health.kind, health.scheme, probed) == (HealthKind::Http, Scheme::Http, port)
+            });
+            let http = routed.http.as_ref().filter(|_| !is_probed);
+            unproven
+                .extend(http.map(|(host, version)| (host.as_str(), port, routed, Protocol::Http(*version))));
+        }
+        // The app may not have opened a port yet at the first check. Later ones get rare: the app may log each.
+        let pauses = std::iter::successors(Some(limits::ROUTE_CHECK.into()), |pause: &Duration| {
+            Some((*pause * 2).min(limits::ROUTE_CHECK_MOST.into()))
+        });
+        for (round, pause) in std::iter::once(limits::PROBE_LATE.into()).chain(pauses).enumerate() {
+            let mut notes = Vec::new();
+            for route @ (host, port, routed, needed) in std::mem::take(&mut unproven) {
+                let tried = needed.candidates(port);
+                let found =
+                    self.protocol_of(port, routed, if round == 0 { &tried[..1] } else { tried }).await;
+                if found != Some(needed) {
+                    notes.push(detail(&protocol::mismatch(host, port, needed, found)));
+                    unproven.push(route);
                 }
             }
-            if wrong.is_empty() || is_repeated {
-                self.status.lock().wrong_routes = (!wrong.is_empty()).then(|| detail(&wrong.join("; ")));
+            if round > 0 {
+                self.status.lock().wrong_routes = notes;
             }
-            if wrong.is_empty() {
+            if unproven.is_empty() {
                 return;
             }
-            // The app may not have opened the port yet at the first check.
-            sleep(if is_repeated { limits::ROUTE_CHECK } else { limits::PROBE_LATE }.into()).await;
-            is_repeated = true;
+            sleep(pause).await;
         }
     }
 
-    async fn speaks_tls(&self, port: u16, host: &str, routed: &RoutedPort) -> Result<(), String> {
-        let target = self.tcp_ports()?.address_of(port)?;
-        let shake = async {
-            let stream = self.connect(target, Some(routed)).await?;
-            match tls::handshake(stream, host).await {
-                Ok(mut stream) => {
-                    let _ = stream.shutdown().await;
-                    Ok(())
-                }
-                // It uses TLS, but refuses this client.
-                Err(tls::TlsError::Refused(_)) => Ok(()),
-                Err(tls::TlsError::NotTls(why)) => Err(why),
+    /// The first of these protocols that a port speaks.
+    async fn protocol_of(&self, port: u16, routed: &RoutedPort, tried: &[Protocol]) -> Option<Protocol> {
+        for one in tried {
+            if timeout(limits::RELAY_CONNECT.into(), self.speaks(port, routed, *one)).await == Ok(Some(true))
+            {
+                return Some(if *one == Protocol::PostgresTls { Protocol::Tls } else { *one });
             }
+        }
+        None
+    }
+
+    /// Tries one protocol, and notes the names in the app's certificate. `None` if the connection fails.
+    async fn speaks(&self, port: u16, routed: &RoutedPort, tried: Protocol) -> Option<bool> {
+        let target = self.tcp_ports().ok()?.address_of(port).ok()?;
+        let mut stream = self.connect(target, Some(routed)).await.ok()?;
+        let host = host_of(routed)?;
+        match tried {
+            Protocol::Http(version) => return protocol::speaks_http(stream, version, &host).await.ok(),
+            Protocol::PostgresTls if !protocol::starts_postgres_tls(&mut stream).await.ok()? => {
+                return Some(false);
+            }
+            Protocol::PostgresTls | Protocol::Tls => {}
+        }
+        let mut stream = match tls::handshake(stream, &host).await {
+            Ok(stream) => stream,
+            // It may use TLS, but refuse this client.
+            Err(error) => return Some(matches!(error, tls::TlsError::Refused(_))),
         };
-        let limit = Duration::from(limits::RELAY_CONNECT);
-        timeout(limit, shake)
-            .await
-            .unwrap_or_else(|_| Err(format!("the app does not answer within {limit:?}")))
+        // Only browsers use a connection for other hosts.
+        if tried == Protocol::Tls {
+            let others = tls::certified_names(&stream).into_iter().filter(|name| name.as_str() != host);
+            self.status.lock().certified.extend(others);
+        }
+        let _ = stream.shutdown().await;
+        Some(true)
     }
 
     async fn probe(&self, was_ready: bool, report: impl Fn(Change)) -> Exit {
@@ -231,8 +261,9 @@ impl<'a> Prober<'a> {
         let routed = health.port.as_ref().and_then(|port| self.spec.routed.get(port));
         let stream = self.connect(target, routed).await?;
         let address = target.to_string();
-        let named = routed.and_then(|port| port.host.as_ref());
-        let host = health.host.as_deref().or(named.map(|name| name.as_str())).unwrap_or(&address);
+        let named = routed.and_then(host_of);
+        let is_http2 = routed.is_some_and(|port| matches!(port.http, Some((_, HttpVersion::Http2))));
+        let host = health.host.as_deref().or(named.as_deref()).unwrap_or(&address);
         let request = Request {
             path: health.path.as_deref().unwrap_or("/"),
             host,
@@ -245,6 +276,7 @@ impl<'a> Prober<'a> {
             tls::handshake(stream, host).await.map_err(|why| format!("{target}: {}", why.text()))
         };
         match (health.kind, health.scheme) {
+            (HealthKind::Http, Scheme::Http) if is_http2 => http::get_http2(stream, request).await,
             (HealthKind::Http, Scheme::Http) => http::get(stream, request).await,
             (HealthKind::Http, Scheme::Https) => http::get(shaken(stream).await?, request).await,
             (HealthKind::Tls, _) => {
@@ -270,4 +302,10 @@ impl<'a> Prober<'a> {
         stream.write_all(&header).await.map_err(failed)?;
         Ok(stream)
     }
+}
+
+/// A name that clients of a route to this port ask for.
+fn host_of(routed: &RoutedPort) -> Option<String> {
+    let http = routed.http.as_ref().map(|(host, _)| host.as_str().replacen('*', "holdfast-probe", 1));
+    routed.host.as_ref().map(ToString::to_string).or(http)
 }

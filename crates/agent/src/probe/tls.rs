@@ -11,6 +11,8 @@ use std::{
 };
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use types::{HostPattern, limits};
+use x509_parser::extensions::GeneralName;
 
 /// A handshake has failed.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,6 +42,21 @@ pub(crate) async fn handshake(stream: TcpStream, host: &str) -> Result<TlsStream
     let name = ServerName::try_from(bare.to_owned())
         .map_err(|_| TlsError::Refused(format!("{bare:?} is not a valid server name")))?;
     TlsConnector::from(Arc::clone(&CONFIG)).connect(name, stream).await.map_err(|error| classify(&error))
+}
+
+/// The hosts that the app's certificate is for.
+pub(crate) fn certified_names(stream: &TlsStream<TcpStream>) -> Vec<HostPattern> {
+    let read = || {
+        let own = stream.get_ref().1.peer_certificates()?.first()?;
+        let (_, own) = x509_parser::parse_x509_certificate(own).ok()?;
+        let names = own.subject_alternative_name().ok()??.value.general_names.iter();
+        let hosts = names.filter_map(|name| match name {
+            GeneralName::DNSName(name) => name.to_ascii_lowercase().parse().ok(),
+            _ => None,
+        });
+        Some(hosts.take(limits::APP_CERTIFICATE_NAMES).collect())
+    };
+    read().unwrap_or_default()
 }
 
 fn classify(error: &io::Error) -> TlsError {

@@ -70,8 +70,12 @@ fn edge(world: &mut World, own: u16, others: &[u16]) -> NodeId {
     let node = world.node("eu-1", &[NodeRole::Edge], ByteSize::from_mib(64));
     let seen = world.observed.nodes.get_mut(&node).and_then(|seen| seen.edge.as_mut());
     let others = others.iter().copied().collect();
-    seen.expect("it has a lease").ports =
-        Arc::new(Listening { own: [own].into(), others, http: Some(Default::default()) });
+    seen.expect("it has a lease").ports = Arc::new(Listening {
+        own: [own].into(),
+        others,
+        http: Some(Default::default()),
+        ..Listening::default()
+    });
     node
 }
 

@@ -4,6 +4,12 @@
 //! Each is deployed, asked something in its own protocol, restarted, deployed anew with another variable, and stopped.
 //! A database, a broker and a mail server are run wherever tests run, the others with `--run-ignored all`.
 
+#[allow(dead_code, reason = "shared with the tests of the console, which use all of it")]
+#[path = "../browser/driver.rs"]
+mod driver;
+
+mod clients;
+mod postgres_by_name;
 mod recipes;
 
 use demo::{Failure, Outcome, Platform, wait_for};
@@ -98,7 +104,8 @@ fn roomy() -> std::io::Result<tempfile::TempDir> {
     }
 }
 
-fn runs_as_the_guide_says(app: &str) {
+/// `then` gets the platform and the layout with the image, for more tests without building it again.
+fn runs_as_the_guide_says(app: &str, then: fn(&Platform, &Path) -> Outcome) {
     let recipe = RECIPES.iter().find(|recipe| recipe.app == app).expect("a recipe of this app");
     let dir = roomy().expect("a directory");
     let mut platform =
@@ -108,17 +115,22 @@ fn runs_as_the_guide_says(app: &str) {
         let said = platform.cli(&["logs", "--app", app, "--previous"]).map(|said| said.stdout);
         panic!("{why}\nIts output:\n{}", said.unwrap_or_default());
     }
+    then(&platform, &dir.path().join("images")).unwrap_or_else(|why| panic!("{why}"));
     platform.stop().expect("it stops");
 }
 
 macro_rules! servers {
     ($($(#[$attribute:meta])* $app:ident)*) => {
-        $(#[test] $(#[$attribute])* fn $app() { runs_as_the_guide_says(stringify!($app)) })*
+        $(#[test] $(#[$attribute])* fn $app() { runs_as_the_guide_says(stringify!($app), |_, _| Ok(())) })*
     };
 }
 
+#[test]
+fn postgres() {
+    runs_as_the_guide_says("postgres", postgres_by_name::two_databases_share_the_port);
+}
+
 servers! {
-    postgres
     mosquitto
     postfix
     #[ignore = "a long run"] mariadb

@@ -141,7 +141,12 @@ impl Browser {
     }
 
     pub fn go(&self, url: &str) {
-        self.must("POST", "/url", &json!({ "url": url }));
+        self.try_go(url).unwrap_or_else(|error| panic!("{url}: {error}"));
+    }
+
+    /// The same for a page that may not load.
+    pub fn try_go(&self, url: &str) -> Result<(), String> {
+        self.ask("POST", "/url", Some(&json!({ "url": url }))).map(drop)
     }
 
     pub fn url(&self) -> String {

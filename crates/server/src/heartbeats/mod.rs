@@ -323,7 +323,7 @@ fn limit_notes(all: &BTreeMap<InstanceId, Vec<String>>) -> BTreeMap<InstanceId, 
 }
 
 fn limit_ports(ports: &Listening) -> Listening {
-    let Listening { own, others, http } = ports;
+    let Listening { own, others, certified, http } = ports;
     let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
     let limited = |http: &HttpListeners| HttpListeners {
         plain_error: cut(&http.plain_error),
@@ -331,6 +331,7 @@ fn limit_ports(ports: &Listening) -> Listening {
         ..*http
     };
     Listening {
+        certified: certified.iter().take(limits::NODE_CERTIFICATE_NAMES).cloned().collect(),
         http: http.as_ref().map(limited),
         own: own.iter().copied().take(limits::OWN_PORTS).collect(),
         others: others.iter().copied().take(limits::LISTENING_PORTS).collect(),

@@ -39,7 +39,12 @@ async fn listens(world: &World, own: &[u16], others: &[u16]) -> Option<BTreeSet<
         running: Vec::new(),
         notes: std::collections::BTreeMap::new(),
         draining: Vec::new(),
-        ports: Listening { own: set(own), others: set(others), http: Some(Default::default()) },
+        ports: Listening {
+            own: set(own),
+            others: set(others),
+            http: Some(Default::default()),
+            ..Listening::default()
+        },
         images: None,
     };
     world.node(NODE_ONE).renew(&lease).await.expect("renewed").reserved

@@ -40,6 +40,12 @@ pub const SCRATCH_DATA: ByteSize = ByteSize::from_bytes(16 << 10);
 pub const SCRATCH_LOOK: DurationMs = DurationMs::from_secs(60);
 /// What an agent says of one running instance, in lines.
 pub const INSTANCE_NOTES: usize = 4;
+/// Names that an agent reads from the certificate of an app.
+pub const APP_CERTIFICATE_NAMES: usize = 100;
+/// Such names in one lease.
+pub const NODE_CERTIFICATE_NAMES: usize = 1024;
+/// Hosts of other apps that a warning about such a certificate names.
+pub const COVERED_HOSTS_SHOWN: usize = 3;
 /// Such lines in the status of an environment.
 pub const STATUS_NOTES: usize = 16;
 /// Instances of one node with such lines.

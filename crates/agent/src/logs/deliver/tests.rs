@@ -109,6 +109,8 @@ async fn fm_m3_no_line_is_lost_while_rsyslog_and_the_agent_restart() {
         }
     }
     until("all lines came", || rsyslog.has(LINES - 1)).await;
+    store.append_access(ID, b"2026-11-20T22:00:00.000000000+00:00 access F GET /\n").expect("stored");
+    until("the request came", || rsyslog.received().contains(" stream=\"access\"]|info|GET /\n")).await;
     until("all is well", || delivery.stalled.load(Relaxed) == 0).await;
     let (text, mut times) = (rsyslog.received(), BTreeMap::<&str, usize>::new());
     text.lines().for_each(|row| *times.entry(row).or_default() += 1);
@@ -146,6 +148,7 @@ async fn a_busy_collector_gets_the_same_request_again() {
     let (store, own) = store(dir.path());
     store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
     Monitor::begin(own).print("stderr", "F", "hello");
+    store.append_access(ID, b"2026-11-20T22:00:00.000000000+00:00 access F GET /\n").expect("stored");
     let headers = dir.path().join("headers");
     std::fs::write(&headers, "Authorization: Bearer secret\n").expect("written");
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -166,7 +169,7 @@ async fn a_busy_collector_gets_the_same_request_again() {
         let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
         stream.write_all(answer.as_bytes()).await.expect("answered");
     }
-    until("it was taken", || delivery.lines.load(Relaxed) == 1).await;
+    until("it was taken", || delivery.lines.load(Relaxed) == 2).await;
     assert_eq!(bodies[0], bodies[1]);
     let sent = ExportLogsServiceRequest::decode(&*bodies[0]).expect("a message");
     let logs = &sent.resource_logs[0];
@@ -174,6 +177,9 @@ async fn a_busy_collector_gets_the_same_request_again() {
     assert_eq!(record.severity_number(), SeverityNumber::Error);
     assert!(format!("{:?}", record.body).contains("hello"), "{record:?}");
     assert!(format!("{:?}", logs.resource).contains(&ID.to_string()), "{logs:?}");
+    let access = sent.resource_logs.iter().flat_map(|logs| &logs.scope_logs[0].log_records).last();
+    let access = format!("{:?}", access.expect("a record"));
+    assert!(access.contains("GET /") && access.contains("StringValue(\"access\")"), "{access}");
     let shown = metrics::render(&Counts::default(), Gauges::default(), &[delivery]);
     assert!(
         !shown.contains("headers") && shown.contains("log_lines_delivered_total{to=\"otlp+http://"),

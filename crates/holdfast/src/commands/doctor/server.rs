@@ -5,8 +5,9 @@ use crate::{
     context::Context,
     output::{ago, span},
 };
-use api::{BackupStatus, ClientError, ClusterStatus, Code, NodeRow, ViewRow, Whoami, routes};
+use api::{BackupStatus, ClientError, ClusterStatus, Code, NodeRow, RouteRow, ViewRow, Whoami, routes};
 use rt::Clock as _;
+use std::collections::BTreeSet;
 use types::{DurationMs, Timestamp, limits};
 
 /// The maximum clock difference: leases are measured in seconds.
@@ -52,6 +53,11 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
     let rows = client.rows(routes::NODES, &[]).await;
     findings.extend(permitted("nodes", rows, |rows| nodes(&rows, now)));
     findings.extend(permitted("views", client.rows(routes::VIEWS, &[]).await, |rows| views(&rows)));
+    match client.rows(routes::ROUTES, &[&context.org]).await {
+        // The org does not exist yet.
+        Err(error) if error.code() == Some(Code::NotFound) => {}
+        rows => findings.extend(permitted("routes", rows, |rows| app_routes(&rows))),
+    }
     findings
 }
 
@@ -160,6 +166,25 @@ fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {
         findings.push(Finding::attention("nodes", "there are none", "holdfast nodes join-token"));
     } else if findings.is_empty() {
         findings.push(Finding::ok("nodes", format!("{}, all online", rows.len())));
+    }
+    findings
+}
+
+/// The routes of one org.
+fn app_routes(rows: &[RouteRow]) -> Vec<Finding> {
+    // All HTTP routes have the same problem if an edge has one.
+    let closed: BTreeSet<&String> = rows.iter().filter_map(|row| row.why.as_ref()).collect();
+    let closed = closed
+        .into_iter()
+        .map(|why| Finding::attention("routes", why, "ss -ltnp, or the edge's log, on that node"));
+    let covering = rows.iter().filter_map(|row| {
+        let what = format!("{} of {}/{}: {}", row.label(), row.app, row.env, row.warning.as_ref()?);
+        let next = "holdfast apply, with mode = \"http\" on this route or a certificate for its host alone";
+        Some(Finding::attention("routes", what, next))
+    });
+    let mut findings: Vec<Finding> = closed.chain(covering).collect();
+    if findings.is_empty() {
+        findings.push(Finding::ok("routes", format!("{} in this org", rows.len())));
     }
     findings
 }

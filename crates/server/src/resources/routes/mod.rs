@@ -60,5 +60,6 @@ pub(crate) fn row(
             .map(|found| BackendRow { instance: found.instance, address: found.address })
             .collect(),
         why: domain::routes::ports::closed(state, observed, route),
+        warning: domain::routes::coalescing::warning(state, observed, route),
     })
 }

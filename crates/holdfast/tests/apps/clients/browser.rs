@@ -1,0 +1,79 @@
+//! Chromium visits both apps over one connection.
+
+use super::Shop;
+use crate::{
+    SOON,
+    driver::{At, Browser},
+};
+use demo::{Outcome, image::run, wait_for};
+use std::{
+    io::{self, Read as _, Write as _},
+    net::{Shutdown, TcpListener, TcpStream},
+    process::Command,
+    thread,
+};
+
+/// Passes connections to the edge, but only those for alpha: so beta can answer only over a connection to alpha.
+fn only_to_alpha(edge: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    let pass = move |mut client: TcpStream| -> io::Result<()> {
+        let mut hello = vec![0; 5];
+        client.read_exact(&mut hello)?;
+        let length = u16::from_be_bytes([hello[3], hello[4]]);
+        (&client).take(length.into()).read_to_end(&mut hello)?;
+        if !String::from_utf8_lossy(&hello).contains("alpha.shop.test") {
+            return Ok(());
+        }
+        let edge = TcpStream::connect(("127.0.0.1", edge))?;
+        (&edge).write_all(&hello)?;
+        let copy = |mut from: &TcpStream, mut to: &TcpStream| {
+            io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Write))
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| copy(&client, &edge));
+            copy(&edge, &client)
+        })
+    };
+    thread::spawn(move || {
+        listener.incoming().flatten().for_each(|client| drop(thread::spawn(move || pass(client))))
+    });
+    port
+}
+
+pub fn each_app_answers_for_itself(shop: &Shop) -> Outcome {
+    let script = "openssl x509 -in cert.pem -noout -pubkey | openssl pkey -pubin -outform der | \
+                  openssl dgst -sha256 -binary | openssl base64";
+    let key = run(Command::new("sh").args(["-c", script]).current_dir(shop.platform.dir()))?;
+    let trusted = format!("--ignore-certificate-errors-spki-list={}", key.trim());
+    let flags = [&trusted, "--host-resolver-rules=MAP *.shop.test 127.0.0.1", "--no-proxy-server"];
+    let browser = Browser::start_with(&At::here(), &flags);
+    let (edge, apps) = (shop.platform.tls_port(), ["alpha", "beta", "alpha"]);
+    let port = only_to_alpha(edge);
+    let visit = |app: &str| {
+        browser.try_go(&format!("https://{app}.shop.test:{port}/")).ok()?;
+        let protocol = browser.script("return performance.getEntriesByType('navigation')[0].nextHopProtocol");
+        let text = browser.seen();
+        (!text.contains("ERR_")).then(|| format!("{text} by {}", protocol.as_str().unwrap_or_default()))
+    };
+    // A browser closes its connections when the machine's network changes, as it does by other tests.
+    let seen = wait_for("three pages over one connection", SOON, || {
+        apps.map(visit).into_iter().collect::<Option<Vec<_>>>()
+    })?;
+    assert_eq!(seen, apps.map(|app| format!("{app} at {app}.shop.test by h2")));
+    for app in ["alpha", "beta"] {
+        let talk = format!(
+            "const done = arguments[0], socket = new WebSocket('wss://{app}.shop.test:{edge}/socket');
+             socket.onopen = () => socket.send('from a page');
+             socket.onmessage = message => done(message.data);
+             socket.onclose = () => done(null);"
+        );
+        let answer = wait_for("a WebSocket", SOON, || {
+            // With an HTTP/2 connection to the host, which the WebSocket may use.
+            browser.try_go(&format!("https://{app}.shop.test:{edge}/")).ok()?;
+            browser.script_async(&talk).as_str().map(str::to_owned)
+        })?;
+        assert_eq!(answer, format!("{app} from a page"));
+    }
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! `psql` reaches PostgreSQL by its name, through a `tls` route.
+
+use crate::SOON;
+use demo::{Outcome, Platform, image::run, wait_for};
+use std::{path::Path, process::Command};
+
+const APPS: [&str; 2] = ["orders", "users"];
+
+pub fn two_databases_share_the_port(platform: &Platform, layout: &Path) -> Outcome {
+    for app in APPS {
+        let manifest = format!(
+            r#"schema = 1
+            app = "{app}"
+            image.ref = "oci:{}:postgres"
+            deploy.stable = "1s"
+            routes = [{{ host = "{app}.db.test", process = "db", port = "postgres" }}]
+            [processes.db]
+            memory = "512Mi"
+            ports = [{{ name = "postgres", port = 5432 }}]
+            env.TLS_NAME = "{app}""#,
+            layout.display()
+        );
+        platform.apply(&manifest)?.executed()?;
+    }
+    let ask = |host: &str, mode: &str| {
+        let port = platform.tls_port();
+        let to = format!(
+            "host={host}.db.test hostaddr=127.0.0.1 port={port} user=postgres sslmode={mode} connect_timeout=20"
+        );
+        let query =
+            "select current_setting('cluster_name'), ssl from pg_stat_ssl where pid = pg_backend_pid()";
+        run(Command::new("psql").args(["--no-psqlrc", "-Atc", query, &to]))
+    };
+    for app in APPS {
+        assert_eq!(wait_for(app, SOON, || ask(app, "require").ok())?, format!("{app}|t\n"));
+        let log = platform.cli(&["logs", "--app", app])?.executed()?.stdout;
+        assert!(
+            log.contains("ready to accept") && !log.contains("startup packet"),
+            "the agent disturbs it: {log}"
+        );
+    }
+    ask("other", "require").expect_err("no route has this name");
+    ask("orders", "disable").expect_err("only TLS has a name");
+    Ok(())
+}
