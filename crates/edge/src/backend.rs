@@ -15,13 +15,19 @@
 //! A target on trial gets exactly one connection while the others avoid it. So a backend that drops packets costs one
 //! client a connect timeout, not all of them.
 
-use crate::{http::pool::Pool, routing_table::{RouteCounters, Table}};
+use crate::{
+    http::pool::Pool,
+    routing_table::{RouteCounters, Table},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::{Relaxed, SeqCst}},
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
 };
 use tokio::sync::Notify;

@@ -182,7 +182,12 @@ fn is_validation(shared: &Shared, hello: &Hello) -> bool {
         && hello.bytes.windows(ACME_PROTOCOL.len()).any(|bytes| bytes == ACME_PROTOCOL)
 }
 
-async fn pass_through(shared: &Shared, mut client: TcpStream, mut backend: Connected, hello: Option<Hello>) -> Outcome {
+async fn pass_through(
+    shared: &Shared,
+    mut client: TcpStream,
+    mut backend: Connected,
+    hello: Option<Hello>,
+) -> Outcome {
     let mut first_bytes = match backend.proxy_protocol {
         ProxyProtocol::Off => Vec::new(),
         version => match (client.peer_addr(), client.local_addr()) {

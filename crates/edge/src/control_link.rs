@@ -20,7 +20,10 @@ pub trait ControlLink: Send + Sync + 'static {
     fn renew(&self, lease: Lease) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>>;
 
     /// Fetches certificates of the plan with their keys. Unknown ones are left out.
-    fn certificates(&self, fingerprints: Vec<Digest>) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>>;
+    fn certificates(
+        &self,
+        fingerprints: Vec<Digest>,
+    ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>>;
 }
 
 impl ControlLink for api::NodeClient {
@@ -32,7 +35,10 @@ impl ControlLink for api::NodeClient {
         async move { Self::renew(self, &lease).await }.boxed()
     }
 
-    fn certificates(&self, fingerprints: Vec<Digest>) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
+    fn certificates(
+        &self,
+        fingerprints: Vec<Digest>,
+    ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
         async move { Self::certificates(self, &fingerprints).await }.boxed()
     }
 }

@@ -240,6 +240,7 @@ impl Edge {
             stop.cancel();
         }
         drain(&shared).await;
+        shared.access_log.flush().await;
         stop.cancel();
         tasks.close();
         tasks.wait().await;

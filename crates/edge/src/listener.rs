@@ -21,8 +21,10 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// The wait after an accept that failed because descriptors or memory are used up.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
-const KEEPALIVE: TcpKeepalive =
-    TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_PROBES);
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(KEEPALIVE_IDLE)
+    .with_interval(KEEPALIVE_INTERVAL)
+    .with_retries(KEEPALIVE_PROBES);
 
 /// Lets TCP notice that a backend is gone.
 pub fn set_keepalive(stream: &TcpStream) {
@@ -51,7 +53,11 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Binds an address, and retries until that works or `stop` is cancelled. `failed` gets each error.
-pub async fn bind_with_retries(address: SocketAddr, stop: &CancellationToken, failed: impl Fn(&io::Error)) -> Option<TcpListener> {
+pub async fn bind_with_retries(
+    address: SocketAddr,
+    stop: &CancellationToken,
+    failed: impl Fn(&io::Error),
+) -> Option<TcpListener> {
     let mut backoff = Backoff::link();
     let bound = stop.run_until_cancelled(async {
         loop {

@@ -101,7 +101,11 @@ pub async fn serve(shared: Arc<Shared>, address: SocketAddr, stop: CancellationT
 pub fn render(shared: &Shared) -> String {
     let (mut page, meter) = (Page::new("holdfast_edge", None), &shared.meter);
     let read = |counter: &AtomicU64| counter.load(Relaxed);
-    let accepted = [("tls", read(&meter.accepted_tls)), ("tcp", read(&meter.accepted_tcp)), ("http", read(&meter.accepted_http))];
+    let accepted = [
+        ("tls", read(&meter.accepted_tls)),
+        ("tcp", read(&meter.accepted_tcp)),
+        ("http", read(&meter.accepted_http)),
+    ];
     page.by(("accepted_total", "counter", "Connections accepted, by listener."), "listener", accepted);
     let ended = Outcome::ALL.map(|outcome| (outcome.as_str(), meter.count(outcome)));
     page.by(
@@ -156,23 +160,41 @@ fn routes(page: &mut Page, table: &Table) {
 
 fn http(page: &mut Page, shared: &Shared, table: &Table) {
     page.gauge("certificates", "Hosts that have a certificate.", shared.certificates.count());
-    page.counter("access_log_dropped_total", "Lines of access logs that were not delivered.", shared.access_log.dropped());
-    let refused = REFUSALS.iter().zip(&shared.meter.refused).map(|(status, count)| (status, count.load(Relaxed)));
+    page.counter(
+        "access_log_dropped_total",
+        "Lines of access logs that were not delivered.",
+        shared.access_log.dropped(),
+    );
+    let refused =
+        REFUSALS.iter().zip(&shared.meter.refused).map(|(status, count)| (status, count.load(Relaxed)));
     page.by(("http_unrouted_total", "counter", "Requests that got no route, by status."), "status", refused);
     let routes = table.routes().into_iter().filter(|route| route.matches.mode() == RouteMode::Http);
-    let named = |route: &'_ Route| (route.id.to_string(), route.matches.to_string(), Arc::clone(&route.counters));
+    let named =
+        |route: &'_ Route| (route.id.to_string(), route.matches.to_string(), Arc::clone(&route.counters));
     let routes: Vec<_> = routes.take(limits::EDGE_ROUTES_SHOWN).map(named).collect();
     page.head("http_requests_total", "counter", "Requests of an HTTP route, by the class of their status.");
     for (id, host, counters) in &routes {
         for (class, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].iter().zip(&counters.responses) {
-            page.line("http_requests_total", &[("route", id), ("host", host), ("class", class)], count.load(Relaxed));
+            page.line(
+                "http_requests_total",
+                &[("route", id), ("host", host), ("class", class)],
+                count.load(Relaxed),
+            );
         }
     }
     page.head("http_requests_in_progress", "gauge", "Requests and WebSockets of an HTTP route in progress.");
     for (id, host, counters) in &routes {
-        page.line("http_requests_in_progress", &[("route", id), ("host", host)], counters.in_progress.load(Relaxed));
+        page.line(
+            "http_requests_in_progress",
+            &[("route", id), ("host", host)],
+            counters.in_progress.load(Relaxed),
+        );
     }
-    page.head("http_response_seconds", "histogram", "Time from the head of a request to that of its response.");
+    page.head(
+        "http_response_seconds",
+        "histogram",
+        "Time from the head of a request to that of its response.",
+    );
     for (id, host, counters) in &routes {
         page.histogram_lines("http_response_seconds", &[("route", id), ("host", host)], &counters.latency);
     }

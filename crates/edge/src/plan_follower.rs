@@ -97,7 +97,8 @@ impl Follower {
         if let Some(stop) = self.http.take() {
             stop.cancel();
         }
-        *shared.http_listener.lock() = is_needed.then(|| Err(without_http(address, &"a tcp route has the port")));
+        *shared.http_listener.lock() =
+            is_needed.then(|| Err(without_http(address, &"a tcp route has the port")));
     }
 
     /// Receives plans until dropped.
@@ -324,7 +325,7 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         running: Vec::new(),
         notes: BTreeMap::new(),
         draining: shared.active.draining(),
-        ports: Listening { own, others: others.clone(), http: Some(http) },
+        ports: Listening { own, others: others.clone(), http: Some(http), certified: BTreeSet::new() },
         images: None,
     }
 }

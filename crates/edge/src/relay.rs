@@ -71,7 +71,9 @@ pub async fn relay(
     let mut young = pin!(Some(sleep(KEEPALIVE_IDLE)));
     poll_fn(|context| {
         let polled = relay.poll(context, client, backend);
-        if polled.is_pending() && young.as_mut().as_pin_mut().is_some_and(|young| young.poll(context).is_ready()) {
+        if polled.is_pending()
+            && young.as_mut().as_pin_mut().is_some_and(|young| young.poll(context).is_ready())
+        {
             young.set(None);
             set_keepalive(backend);
         }
@@ -119,7 +121,12 @@ enum Stage {
 struct Broken;
 
 impl Relay {
-    fn poll(&mut self, context: &mut Context<'_>, client: &mut TcpStream, backend: &mut TcpStream) -> Poll<()> {
+    fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        client: &mut TcpStream,
+        backend: &mut TcpStream,
+    ) -> Poll<()> {
         let down = self.down.poll(context, backend, client, self.up.stage);
         self.first = self.first.or(self.down.ended_by);
         let up = self.up.poll(context, client, backend, self.down.stage);
@@ -143,8 +150,7 @@ impl Relay {
     fn poll_half_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let wait = self.half_closed_wait;
         let carried = self.up.carried;
-        let (timer, before) =
-            self.half_closed.get_or_insert_with(|| (Box::pin(sleep(wait)), carried));
+        let (timer, before) = self.half_closed.get_or_insert_with(|| (Box::pin(sleep(wait)), carried));
         while timer.as_mut().poll(context).is_ready() {
             if *before == carried {
                 return Poll::Ready(());
@@ -223,7 +229,9 @@ impl Direction {
         SCRATCH.with_borrow_mut(|scratch| {
             // Unlike `try_read`, this takes a short read as the end of the data, and does not ask the kernel again.
             let mut buffer = ReadBuf::new(scratch);
-            let read = match ready!(Pin::new(from).poll_read(context, &mut buffer)).map(|()| buffer.filled().len()) {
+            let read = match ready!(Pin::new(from).poll_read(context, &mut buffer))
+                .map(|()| buffer.filled().len())
+            {
                 Ok(0) if self.stage == Stage::Dropping => {
                     self.stage = Stage::Done;
                     return Poll::Ready(Ok(()));

@@ -37,9 +37,13 @@ impl Loaded {
     fn new(certified: &CertifiedKey) -> Result<Self, String> {
         let chain: Result<_, _> = CertificateDer::pem_slice_iter(certified.chain.as_bytes()).collect();
         let chain = chain.map_err(|error| format!("its chain is not valid: {error}"))?;
-        let key = PrivateKeyDer::from_pem_slice(certified.key.as_bytes()).map_err(|_| "its key is not valid")?;
+        let key =
+            PrivateKeyDer::from_pem_slice(certified.key.as_bytes()).map_err(|_| "its key is not valid")?;
         let key = sign::CertifiedKey::from_der(chain, key, &provider::default_provider());
-        Ok(Self { fingerprint: certified.fingerprint.clone(), key: Arc::new(key.map_err(|error| error.to_string())?) })
+        Ok(Self {
+            fingerprint: certified.fingerprint.clone(),
+            key: Arc::new(key.map_err(|error| error.to_string())?),
+        })
     }
 }
 

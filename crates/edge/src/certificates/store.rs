@@ -48,7 +48,9 @@ impl Files {
             };
             match load() {
                 Some((host, loaded)) => drop(all.insert(host, loaded)),
-                None => tracing::error!(file = name, "a stored certificate cannot be read and is fetched again"),
+                None => {
+                    tracing::error!(file = name, "a stored certificate cannot be read and is fetched again")
+                }
             }
         }
         Ok(all)
@@ -70,7 +72,10 @@ impl Files {
     }
 
     /// Runs an operation on a thread that may wait for the disk.
-    async fn run(&self, act: impl FnOnce(&Self) -> Result<(), DiskError> + Send + 'static) -> Result<(), String> {
+    async fn run(
+        &self,
+        act: impl FnOnce(&Self) -> Result<(), DiskError> + Send + 'static,
+    ) -> Result<(), String> {
         let files = self.clone();
         let done = tokio::task::spawn_blocking(move || act(&files)).await;
         let done = done.map_err(|_| "the edge stops")?;
@@ -123,7 +128,11 @@ impl Store {
     }
 
     /// Fetches and stores what is missing, and removes what is not wanted. One bad certificate holds up no other.
-    async fn update(&mut self, link: &dyn ControlLink, wanted: BTreeMap<HostPattern, Digest>) -> Result<(), String> {
+    async fn update(
+        &mut self,
+        link: &dyn ControlLink,
+        wanted: BTreeMap<HostPattern, Digest>,
+    ) -> Result<(), String> {
         let mut missing: BTreeMap<Digest, Vec<HostPattern>> = BTreeMap::new();
         for (host, fingerprint) in wanted.iter().filter(|(host, new)| self.stored.get(*host) != Some(new)) {
             missing.entry(fingerprint.clone()).or_default().push(host.clone());
@@ -149,8 +158,8 @@ impl Store {
 
     /// Stores a certificate and serves it, also if the disk is full: the old one may be about to expire.
     async fn put(&mut self, host: HostPattern, certified: CertifiedKey) -> Result<(), String> {
-        let loaded =
-            Loaded::new(&certified).map_err(|why| format!("the certificate of {host} cannot be used: {why}"))?;
+        let loaded = Loaded::new(&certified)
+            .map_err(|why| format!("the certificate of {host} cannot be used: {why}"))?;
         let (fingerprint, name) = (certified.fingerprint.clone(), host.clone());
         self.stored.remove(&host);
         let written = self.files.run(move |files| files.write(&name, &certified)).await;

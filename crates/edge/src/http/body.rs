@@ -129,7 +129,14 @@ impl Download {
         if body.is_end_stream() {
             connection.give_back();
         }
-        Self::Stream(Box::new(Downloading { body, connection, exchange, upload, waiting_since: None, timer: None }))
+        Self::Stream(Box::new(Downloading {
+            body,
+            connection,
+            exchange,
+            upload,
+            waiting_since: None,
+            timer: None,
+        }))
     }
 }
 

@@ -47,7 +47,13 @@ struct LogLine {
 
 impl Exchange {
     /// Counts a request of a route.
-    pub fn new(request: InProgress, id: HeaderValue, route: &Route, head: &Parts, origin: &Origin) -> Box<Self> {
+    pub fn new(
+        request: InProgress,
+        id: HeaderValue,
+        route: &Route,
+        head: &Parts,
+        origin: &Origin,
+    ) -> Box<Self> {
         let others = route.counters.in_progress.fetch_add(1, Relaxed);
         let log = route.backends.first().filter(|_| route.options.access_log).map(|backend| {
             let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
@@ -99,7 +105,8 @@ impl Exchange {
     pub fn report(&self, error: &dyn Display) {
         let shared = &self.request.client.shared;
         if shared.meter.may_report(shared.active.now_ms()) {
-            let (request_id, instance) = (self.id.to_str().ok(), self.open.as_ref().map(OpenConnection::instance));
+            let (request_id, instance) =
+                (self.id.to_str().ok(), self.open.as_ref().map(OpenConnection::instance));
             let instance = instance.map(tracing::field::display);
             tracing::warn!(request_id, route = %self.route, instance, %error, "request failed");
         }
@@ -113,10 +120,12 @@ impl Drop for Exchange {
             self.counters.count_response(CLIENT_LEFT);
         }
         let Some(log) = &self.log else { return };
-        let (client, status) = (&self.request.client, self.status.map_or(CLIENT_LEFT, |status| status.as_u16()));
+        let (client, status) =
+            (&self.request.client, self.status.map_or(CLIENT_LEFT, |status| status.as_u16()));
         let (seconds, id) = (self.started.elapsed().as_secs_f64(), self.id.to_str().unwrap_or_default());
         let LogLine { target, request, sender } = &**log;
-        let line = format!("{} {request} {status} {} {sender} {seconds:.3}s {id}", client.address, self.bytes);
+        let line =
+            format!("{} {request} {status} {} {sender} {seconds:.3}s {id}", client.address, self.bytes);
         client.shared.access_log.write(target.counters.instance, target.address, &line);
     }
 }

@@ -8,7 +8,8 @@ use hyper::{
     HeaderMap, Method, Request, Uri, Version,
     body::Body,
     header::{
-        CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
+        CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
+        UPGRADE,
     },
     http::uri::{Authority, Scheme},
 };

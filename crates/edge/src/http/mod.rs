@@ -53,7 +53,9 @@ const STOPPING_IDLE: Duration = Duration::from_secs(1);
 pub async fn serve_tls(shared: &Arc<Shared>, stream: TcpStream, name: HostName, hello: Vec<u8>) -> Outcome {
     let Some(client) = Client::new(shared, &stream, Some(name)) else { return Outcome::ClientLeft };
     // Boxed, so that the connection does not keep the memory of its handshake.
-    let Some(stream) = Box::pin(handshake(shared, stream, hello)).await else { return Outcome::HandshakeFailed };
+    let Some(stream) = Box::pin(handshake(shared, stream, hello)).await else {
+        return Outcome::HandshakeFailed;
+    };
     match stream.get_ref().1.alpn_protocol() {
         Some(ACME_PROTOCOL) => {}
         Some(b"h2") => serve_http2(&client, stream).await,

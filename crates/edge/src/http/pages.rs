@@ -95,7 +95,8 @@ pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Downl
 
 /// A permanent redirect that keeps the method.
 pub fn redirect(location: &str) -> Result<Response<Download>, Refusal> {
-    let location = HeaderValue::from_str(location).map_err(|_| Refusal::Malformed("The path is not valid."))?;
+    let location =
+        HeaderValue::from_str(location).map_err(|_| Refusal::Malformed("The path is not valid."))?;
     let mut response = Response::new(Download::Page(None));
     *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
     response.headers_mut().insert(LOCATION, location);

@@ -74,7 +74,8 @@ impl Borrowed {
     /// A connection from the pool of a target.
     pub fn pooled(target: &Arc<Target>, version: HttpVersion, now: Instant) -> Option<Self> {
         let all = &mut target.pool.0.lock().all;
-        let is_usable = |(sender, used): &(Sender, Instant)| is_fresh(*used, now) && sender.is_ready_for(version);
+        let is_usable =
+            |(sender, used): &(Sender, Instant)| is_fresh(*used, now) && sender.is_ready_for(version);
         let place = all.iter().rposition(is_usable)?;
         all[place].1 = now;
         let sender = all[place].0.share().unwrap_or_else(|| all.remove(place).0);

@@ -65,7 +65,8 @@ pub async fn handle(request: InProgress, incoming: Request<Incoming>) -> Respons
 /// The id that the client has given the request, if it is short and plain; else a new one.
 fn request_id(shared: &Shared, head: &Parts) -> HeaderValue {
     let is_plain = |id: &&HeaderValue| {
-        (8..=128).contains(&id.len()) && id.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
+        (8..=128).contains(&id.len())
+            && id.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
     };
     head.headers.get(REQUEST_ID).filter(is_plain).cloned().unwrap_or_else(|| {
         let (number, mut digits) = (shared.request_ids.u64(), [0; 16]);
@@ -92,7 +93,9 @@ fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted
     let origin = Origin::of(client, authority).map_err(Refusal::Malformed)?;
     let host = origin.host.as_ref().ok_or_else(|| no_route(client, None))?;
     let certificates = &client.shared.certificates;
-    if let Some(answer) = path.strip_prefix(CHALLENGES).and_then(|token| certificates.key_authorization(host, token)) {
+    if let Some(answer) =
+        path.strip_prefix(CHALLENGES).and_then(|token| certificates.key_authorization(host, token))
+    {
         return Ok(Admitted::Answered(pages::text(answer)));
     }
     // A browser uses one connection for all hosts of its certificate (RFC 9113, 9.1.1).
@@ -107,8 +110,12 @@ fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted
         None => return Err(no_route(client, Some(host))),
     };
     let route = routes.by_path(path);
-    if routes.has_prefixes() && routes.by_path(&request::normalized(path)).map(|r| r.id) != route.map(|r| r.id) {
-        return Err(Refusal::Malformed("The path is ambiguous: without its escapes and dots it is another app's."));
+    if routes.has_prefixes()
+        && routes.by_path(&request::normalized(path)).map(|r| r.id) != route.map(|r| r.id)
+    {
+        return Err(Refusal::Malformed(
+            "The path is ambiguous: without its escapes and dots it is another app's.",
+        ));
     }
     if client.server_name.is_none() && route.is_none_or(|route| route.options.redirect) {
         return redirect(&client.shared, &origin, host, head);
@@ -143,7 +150,8 @@ async fn forward(
     form: Form,
 ) -> Response<Download> {
     let (options, is_tls) = (exchange.options, exchange.request.client.server_name.is_some());
-    let upgrade = head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
+    let upgrade =
+        head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
     headers::prepare_request(&mut head.headers, origin, &exchange.id);
     if let Some((_, protocol)) = &upgrade {
         headers::set_upgrade(&mut head.headers, protocol.clone());
@@ -162,15 +170,20 @@ async fn forward(
             Err(Refusal::BadGateway)
         }
     });
-    exchange.respond(checked.as_ref().map_or_else(|refusal| refusal.status(), |(response, _)| response.status()));
+    exchange
+        .respond(checked.as_ref().map_or_else(|refusal| refusal.status(), |(response, _)| response.status()));
     let mut response = match (checked, upgrade) {
         (Err(refusal), _) => pages::refusal(refusal, &exchange.id, form),
-        (Ok((mut response, _)), Some((client, _))) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
+        (Ok((mut response, _)), Some((client, _)))
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS =>
+        {
             let (backend, owner) = (hyper::upgrade::on(&mut response), Arc::clone(&exchange.request.client));
             owner.set_tunnel(Tunnel { client, backend, exchange });
             response.map(|_| Download::Page(None))
         }
-        (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange, upload)),
+        (Ok((response, connection)), _) => {
+            response.map(|body| Download::stream(body, connection, exchange, upload))
+        }
     };
     if let Some(age) = options.hsts.filter(|_| is_tls) {
         let value = || format!("max-age={}", age.as_ms() / 1000).try_into().expect("a valid value");
@@ -272,7 +285,9 @@ fn copy_of(request: &Request<Upload>) -> Request<Upload> {
 
 fn is_reset(error: &hyper::Error) -> bool {
     let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
-    cause.is_some_and(|cause| matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe))
+    cause.is_some_and(|cause| {
+        matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
+    })
 }
 
 /// Waits until the app has not responded for too long, or the client has not sent more of its body.

@@ -56,7 +56,10 @@ pub fn split_authority(authority: &str) -> Result<(Option<HostName>, Option<u16>
     };
     let is_valid = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
+        None => {
+            !host.is_empty()
+                && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        }
     };
     is_valid.then(|| (HostName::from_wire(host).ok(), port)).ok_or(INVALID_HOST)
 }
@@ -111,19 +114,24 @@ mod tests {
 
     #[test]
     fn an_authority_is_a_host_and_perhaps_a_port() {
-        let split = |text| split_authority(text).map(|(host, port)| (host.map(|host| host.to_string()), port));
+        let split =
+            |text| split_authority(text).map(|(host, port)| (host.map(|host| host.to_string()), port));
         assert_eq!(split("Shop.Example.:8443"), Ok((Some("shop.example".into()), Some(8443))));
         assert_eq!(split("shop.example:"), Ok((Some("shop.example".into()), None)));
         assert_eq!(split("[::1]"), Ok((None, None)));
         assert_eq!(split("192.0.2.1:80"), Ok((None, Some(80))));
-        for bad in ["", ":80", "ann@shop.example", "shop.example:http", "shop.example:65536", "a b", "a,b", "[a]"] {
+        for bad in
+            ["", ":80", "ann@shop.example", "shop.example:http", "shop.example:65536", "a b", "a,b", "[a]"]
+        {
             assert!(split(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn paths_are_normalized_as_in_rfc_3986() {
-        for (path, normal) in [("/a/b/c/./../../g", "/a/g"), ("/%7Eann//x", "/~ann/x"), ("/..", "/"), ("/5%", "/5%")] {
+        for (path, normal) in
+            [("/a/b/c/./../../g", "/a/g"), ("/%7Eann//x", "/~ann/x"), ("/..", "/"), ("/5%", "/5%")]
+        {
             assert_eq!(normalized(path), normal);
         }
     }
