@@ -3,6 +3,7 @@
 //! Nothing here decides anything or does I/O. A value that exists is valid: text from outside is parsed into one of
 //! these types or refused with a [`ParseError`].
 
+pub mod certificate;
 mod config;
 mod counter;
 pub mod hex;

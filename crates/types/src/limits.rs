@@ -1,8 +1,10 @@
 //! All limits. Hitting one gives a clear error, never a hang or a crash.
 
+mod acme;
 mod host;
 mod http;
 
+pub use acme::*;
 pub use host::*;
 pub use http::*;
 

@@ -1,0 +1,58 @@
+//! The server's flags for ACME.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+/// The default directory.
+pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+/// Which CA to ask, and how. Make it with `Config { email, ..Config::new(directory) }`.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// `--acme-directory`: an `https` URL.
+    pub directory: String,
+    /// `--acme-email`: the account's contact.
+    pub email: Option<String>,
+    /// `--acme-ca-file`: roots in PEM that the directory is trusted by, besides the system's.
+    pub ca_file: Option<PathBuf>,
+    /// `--acme-eab-kid` and the content of `--acme-eab-key-file`.
+    pub external_account: Option<ExternalAccount>,
+    /// `--acme-dns-command`: a program that is run as `PROGRAM present|cleanup _acme-challenge.NAME. VALUE`.
+    pub dns_command: Option<PathBuf>,
+    /// `--acme-resolver`: the DNS server for the check of names, in place of the system's resolver.
+    pub resolver: Option<SocketAddr>,
+}
+
+impl Config {
+    /// For a directory, with nothing else set.
+    pub fn new(directory: impl Into<String>) -> Self {
+        let directory = directory.into();
+        Self {
+            directory,
+            email: None,
+            ca_file: None,
+            external_account: None,
+            dns_command: None,
+            resolver: None,
+        }
+    }
+}
+
+/// An external account binding (RFC 8555, 7.3.4).
+#[derive(Clone)]
+pub struct ExternalAccount {
+    /// The key's identifier.
+    pub kid: String,
+    /// The MAC key in base64url, as CAs hand it out. White space around it is ignored.
+    pub key: String,
+}
+
+impl std::fmt::Debug for ExternalAccount {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ExternalAccount").field("kid", &self.kid).finish_non_exhaustive()
+    }
+}
+
+/// A flag cannot be used; the text names it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(pub(crate) String);
