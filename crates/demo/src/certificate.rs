@@ -8,6 +8,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     der: Vec<u8>,
+    pem: String,
 }
 
 impl Authority {
@@ -22,12 +23,17 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, "Holdfast demo authority");
         let key = KeyPair::generate().map_err(fail)?;
         let certificate = params.self_signed(&key).map_err(fail)?;
-        Ok(Self { der: certificate.der().to_vec(), issuer: Issuer::new(params, key) })
+        Ok(Self { der: certificate.der().to_vec(), pem: certificate.pem(), issuer: Issuer::new(params, key) })
     }
 
     /// The authority's certificate, for clients.
     pub fn der(&self) -> &[u8] {
         &self.der
+    }
+
+    /// The same in PEM.
+    pub fn pem(&self) -> &str {
+        &self.pem
     }
 
     /// Writes `cert.pem` and `key.pem` for `hosts` into `folder`, readable by the image's user.

@@ -29,6 +29,9 @@ pub use manifest::Manifest;
 mod registry;
 pub use registry::Registry;
 
+mod pebble;
+pub use pebble::{Pebble, PebbleOptions};
+
 mod receiver;
 pub use receiver::Receiver;
 
