@@ -4,6 +4,7 @@
 //! these types or refused with a [`ParseError`].
 
 pub mod access_log;
+pub mod certificate;
 mod config;
 mod counter;
 pub mod hex;

@@ -1,10 +1,12 @@
 //! All limits. Hitting one gives a clear error, never a hang or a crash.
 
 mod access_log;
+mod acme;
 mod host;
 mod http;
 
 pub use access_log::*;
+pub use acme::*;
 pub use host::*;
 pub use http::*;
 
