@@ -1,4 +1,4 @@
-//! Notification channels: where alerts about deploys, backups and nodes are sent.
+//! Notification channels: where alerts about deploys, backups, nodes and certificates are sent.
 
 use crate::{
     SecretText,
@@ -28,7 +28,7 @@ pub struct ChannelRequest {
     pub kind: ChannelKind,
     /// The URL that messages are sent to. It is stored encrypted and never shown again.
     pub secret_url: SecretText,
-    /// What it reports: `deploy.failed`, `backup.failed`, `node.offline`.
+    /// What it reports: `deploy.failed`, `backup.failed`, `node.offline`, `certificate.expiring`.
     pub alerts: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ pub struct ChannelRow {
 pub struct ChannelMessage {
     /// The number of the event. A repeated message has the same.
     pub event: EventId,
-    /// `deploy.failed`, `backup.failed`, `node.offline`, or `test`.
+    /// `deploy.failed`, `backup.failed`, `node.offline`, `certificate.expiring`, or `test`.
     pub alert: String,
     /// When it happened, in milliseconds since 1970.
     pub at: Timestamp,

@@ -14,6 +14,7 @@ mod apply;
 mod apps;
 mod audit;
 mod backups;
+mod certificates;
 mod channels;
 mod client;
 mod cluster;
@@ -57,6 +58,7 @@ pub use audit::{
     AuditType, AuditVerified, UnknownAuditType,
 };
 pub use backups::{ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus};
+pub use certificates::{CertificateDetails, CertificateRequest, CertificateRow, CertificateState, NodeCertificates, NodeCertificatesQuery};
 pub use channels::{ChannelKind, ChannelMessage, ChannelRequest, ChannelRow};
 pub use client::{Client, ClientError, session::Session};
 pub use cluster::{

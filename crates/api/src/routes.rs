@@ -1,7 +1,7 @@
 //! Every operation of the API, and how a client fills a path.
 
 use crate::{
-    AppRow, ApplyRequest, ApproveRequest, AuditNews, AuditPage, AuditVerified, BackupAsked, ChangeEdit,
+    AppRow, ApplyRequest, ApproveRequest, AuditNews, AuditPage, AuditVerified, BackupAsked, CertificateRequest, CertificateRow, NodeCertificates, ChangeEdit,
     ChangeRow, ChangeView, ChannelRequest, ChannelRow, ClientHeard, ClientRow, ClientWord, ClusterActRequest,
     ClusterStatus, CommentRequest, ComparedRow, ConfigNews, ConfigNewsPage, ConfigRollbackRequest,
     DeliveryRow, DeployRequest, DeployRow, DraftRequest, EnrolRequest, Enrolled, EnvRow, EnvStatus,
@@ -100,6 +100,14 @@ operations! {
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets/reveal", Deploy);
     /// The routes of an org
     ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read);
+    /// The names of an org with their certificates
+    CERTIFICATES: List<CertificateRow> = list("/v1/orgs/{org}/certificates", Read);
+    /// Upload a certificate with its key
+    CERTIFICATE_UPLOAD: Write<CertificateRequest> = write("/v1/orgs/{org}/certificates", Deploy);
+    /// Order a certificate now, within the rate limits of the CA
+    CERTIFICATE_RENEW: Order = order("/v1/orgs/{org}/certificates/{host}/renew", Deploy);
+    /// Delete a certificate and its key
+    CERTIFICATE_DELETE: Act = guarded("/v1/orgs/{org}/certificates/{host}/delete");
     /// The logs of an environment that nodes have
     ENV_LOGS: One<LogList> = get("/v1/orgs/{org}/apps/{app}/envs/{env}/logs", May(ReadLogs)).by_asked();
     /// The log of an instance
@@ -140,6 +148,8 @@ operations! {
     MASTER_KEY_ROTATE: One<KeyRotated> = start("/v1/master-key/rotate", May(Operate));
     /// The login for an image of an instance that the node has
     NODE_REGISTRY: One<NodeRegistry> = get("/v1/node/registry", Node).query(&["env", "registry"]);
+    /// Certificates in the plan of the node's edge, with their keys
+    NODE_CERTIFICATES: One<NodeCertificates> = get("/v1/node/certificates", Node).query(&["fingerprints"]);
     /// The secrets of an instance that the node has
     NODE_SECRETS: One<NodeSecrets> = get("/v1/node/secrets", Node).query(&["env", "version"]);
     /// What changes in a namespace that the node's instances name

@@ -47,7 +47,7 @@ pub enum ChannelKind {
 }
 
 /// What a notification channel can report. The names are those of the events.
-pub const ALERTS: [&str; 3] = ["deploy.failed", "backup.failed", "node.offline"];
+pub const ALERTS: [&str; 4] = ["deploy.failed", "backup.failed", "node.offline", "certificate.expiring"];
 
 /// An event that was sent often enough.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 
 pub(crate) mod apps;
 pub(crate) mod audit;
+pub(crate) mod certificates;
 pub(crate) mod channels;
 pub(crate) mod cluster;
 pub(crate) mod config;
@@ -38,6 +39,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/views", system::ACTIONS),
     ("/members", users::ACTIONS),
     ("/tokens", tokens::ACTIONS),
+    ("/certificates", certificates::ACTIONS),
     ("/channels", channels::ACTIONS),
 ];
 
@@ -66,6 +68,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/views", get(system::views))
         .route("/members", get(users::show))
         .route("/tokens", get(tokens::show))
+        .route("/certificates", get(certificates::show))
         .route("/channels", get(channels::show))
 }
 

@@ -30,7 +30,7 @@ pub enum ChannelsVerb {
 }
 
 /// What a channel can report.
-const ALERTS: [&str; 3] = ["deploy.failed", "backup.failed", "node.offline"];
+const ALERTS: [&str; 4] = ["deploy.failed", "backup.failed", "node.offline", "certificate.expiring"];
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Kind {

@@ -6,6 +6,7 @@
 mod apply;
 mod apps;
 mod audit;
+mod certificates;
 mod channels;
 mod cluster;
 mod config;
@@ -108,6 +109,8 @@ pub enum Daily {
     Envs(OptionalVerb<environments::EnvsVerb>),
     /// List routes
     Routes,
+    /// Manage the certificates of HTTP routes
+    Certs(OptionalVerb<certificates::CertsVerb>),
     /// Manage nodes
     Nodes(OptionalVerb<nodes::NodesVerb>),
     /// Show the disk usage of images
@@ -250,6 +253,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Members(OptionalVerb { verb }) => users::run(context, verb).await,
         Daily::Registries(OptionalVerb { verb }) => registries::run(context, verb).await,
         Daily::Webhooks(OptionalVerb { verb }) => webhooks::run(context, verb).await,
+        Daily::Certs(OptionalVerb { verb }) => certificates::run(context, verb).await,
         Daily::Channels(OptionalVerb { verb }) => channels::run(context, verb).await,
         Daily::Login(args) => users::login(context, global, args).await,
         Daily::Logout => users::logout(context, global).await,

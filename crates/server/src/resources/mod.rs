@@ -4,6 +4,7 @@ mod apply;
 mod apps;
 pub(crate) mod audit;
 mod backups;
+pub(crate) mod certificates;
 mod channels;
 pub(crate) mod cluster;
 pub(crate) mod config;
@@ -59,6 +60,10 @@ handlers! {
     SECRETS_ROLLBACK: write(secrets::rollback),
     SECRETS_REVEAL: write(secrets::reveal),
     ROUTES: read(routes::list),
+    CERTIFICATES: read(certificates::list),
+    CERTIFICATE_UPLOAD: write(certificates::upload),
+    CERTIFICATE_RENEW: write(certificates::renew),
+    CERTIFICATE_DELETE: guarded(certificates::delete),
     ENV_LOGS: custom(logs::list),
     LOGS: custom(logs::logs),
     NODES: read(nodes::list),
@@ -76,6 +81,7 @@ handlers! {
     EDGE_STREAM: custom(nodes::plans::edge),
     MASTER_KEY_ROTATE: custom(secrets::rotate_key),
     NODE_REGISTRY: custom(registries::of_node),
+    NODE_CERTIFICATES: custom(certificates::of_node),
     NODE_SECRETS: custom(secrets::of_node),
     NODE_CONFIG: custom(config::watch::of_node),
     NODE_CONFIG_HEARD: custom(config::rollouts::report_of_node),

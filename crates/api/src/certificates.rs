@@ -1,0 +1,138 @@
+//! Certificates for the hosts of HTTP routes.
+
+use crate::{
+    ClientError, NodeClient, SecretText,
+    pagination::{Cell, Column, Listed},
+    routes,
+};
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use types::{Digest, HostPattern, Timestamp, plan::CertifiedKey};
+use utoipa::ToSchema;
+
+/// Upload a certificate. It is served for the hosts of the org that it covers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CertificateRequest {
+    /// The certificate, then its issuers, in PEM.
+    pub chain: SecretText,
+    /// Its private key, in PEM, without a password. It is stored encrypted and never shown again.
+    pub key: SecretText,
+}
+
+/// Whether a name has a certificate, and for how long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateState {
+    /// Its certificate is valid.
+    Valid,
+    /// Its certificate expires soon, and should have been renewed.
+    Expiring,
+    /// Its certificate has expired.
+    Expired,
+    /// It has a route and no certificate.
+    Missing,
+    /// It has a certificate that no route uses.
+    Unused,
+}
+
+impl CertificateState {
+    /// All states.
+    pub const ALL: [Self; 5] = [Self::Valid, Self::Expiring, Self::Expired, Self::Missing, Self::Unused];
+
+    /// Its name, as in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Valid => "valid",
+            Self::Expiring => "expiring",
+            Self::Expired => "expired",
+            Self::Missing => "missing",
+            Self::Unused => "unused",
+        }
+    }
+}
+
+/// A name of an org, with its certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CertificateRow {
+    /// The host of a route, or a name in a certificate.
+    pub name: HostPattern,
+    /// Whether it has a certificate, and for how long.
+    pub state: CertificateState,
+    /// The certificate that edges serve for it, or would serve.
+    pub certificate: Option<CertificateDetails>,
+    /// When the last order ended.
+    pub last_try: Option<Timestamp>,
+    /// Why it failed; what the CA said is quoted word for word.
+    pub error: Option<String>,
+    /// When a certificate is ordered next; none if that is not planned.
+    pub next_try: Option<Timestamp>,
+}
+
+/// A certificate, without its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CertificateDetails {
+    /// SHA-256 of the certificate in DER.
+    pub fingerprint: Digest,
+    /// A user uploaded it: it is not renewed.
+    pub uploaded: bool,
+    /// All of its names.
+    pub names: Vec<HostPattern>,
+    /// Its issuer.
+    pub issuer: String,
+    /// The start of its validity.
+    pub not_before: Timestamp,
+    /// The end of its validity.
+    pub not_after: Timestamp,
+}
+
+/// How an edge asks for certificates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCertificatesQuery {
+    /// Fingerprints from its plan, separated by commas.
+    pub fingerprints: String,
+}
+
+/// Certificates with their keys, for an edge.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeCertificates {
+    /// Those that were asked for and are in the current plan.
+    pub certificates: Vec<CertifiedKey>,
+}
+
+impl NodeClient {
+    /// The certificates with these fingerprints, at most [`types::limits::CERTIFICATES_FETCHED`]. Those that the
+    /// current plan of this edge does not name are left out.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn certificates(&self, fingerprints: &[Digest]) -> Result<Vec<CertifiedKey>, ClientError> {
+        let fingerprints = fingerprints.iter().map(Digest::as_str).collect::<Vec<_>>().join(",");
+        let (wire, query) = (self.wire(), NodeCertificatesQuery { fingerprints });
+        let call = wire.call(Method::GET, routes::NODE_CERTIFICATES.path()).query(&query);
+        let answer: NodeCertificates = wire.json(call).await?;
+        Ok(answer.certificates)
+    }
+}
+
+impl Listed for CertificateRow {
+    const EMPTY: &'static str = "no certificates; a route with mode = \"http\" gets one by itself";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Name", |row, _| Cell::text(&row.name)),
+        ("State", |row, _| Cell::text(row.state.as_str())),
+        ("Issuer", |row, _| match &row.certificate {
+            Some(found) if found.uploaded => Cell::text(format!("{} (uploaded)", found.issuer)),
+            found => Cell::maybe(found.as_ref().map(|found| &found.issuer)),
+        }),
+        ("Left", |row, now| {
+            let end = row.certificate.as_ref().map(|found| found.not_after).filter(|end| *end > now);
+            Cell::maybe(end.map(|end| end.since(now).roughly()))
+        }),
+        ("Last try", |row, _| row.last_try.map_or(Cell::None, Cell::Ago)),
+        ("Next try", |row, now| match row.next_try {
+            Some(at) if at > now => Cell::text(format!("in {}", at.since(now).roughly())),
+            due => Cell::maybe(due.map(|_| "now")),
+        }),
+        ("Error", |row, _| Cell::maybe(row.error.as_ref())),
+    ];
+}

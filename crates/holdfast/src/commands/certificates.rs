@@ -1,0 +1,68 @@
+//! `holdfast certs`: certificates for the hosts of HTTP routes.
+
+use super::{
+    confirm::{OptionalReasonArgs, quoted},
+    delete, follow,
+};
+use crate::{context::Context, failure::Failure, files};
+use api::{CertificateRequest, SecretText, routes};
+use clap::Subcommand;
+use std::path::{Path, PathBuf};
+use types::{HostPattern, limits};
+
+#[derive(Debug, Subcommand)]
+pub enum CertsVerb {
+    /// List the names of the org with their certificates
+    List,
+    /// Upload a certificate of your own; it is served for the hosts that it covers, and is not renewed
+    Upload {
+        /// The certificate, then its issuers, in PEM
+        #[arg(long, value_name = "FILE")]
+        cert: PathBuf,
+        /// Its private key, in PEM, without a password
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+    },
+    /// Order a certificate now, as far as the rate limits of the CA allow
+    Renew {
+        /// The host of a route
+        name: HostPattern,
+    },
+    /// Delete a certificate and its key
+    Delete {
+        /// A name in the certificate
+        name: HostPattern,
+        #[command(flatten)]
+        why: OptionalReasonArgs,
+    },
+}
+
+/// Runs `certs`.
+pub async fn run(context: &Context, verb: Option<CertsVerb>) -> Result<(), Failure> {
+    let org = &context.org;
+    let done = match verb.unwrap_or(CertsVerb::List) {
+        CertsVerb::List => return context.list(routes::CERTIFICATES, &[org]).await,
+        CertsVerb::Delete { name, why } => {
+            let command = format!("certs delete {} --org {org}", quoted(name.as_str()));
+            return delete::run(context, &command, routes::CERTIFICATE_DELETE, &[org, &name], why).await;
+        }
+        CertsVerb::Upload { cert, key } => {
+            let request = CertificateRequest { chain: pem(&cert)?, key: pem(&key)? };
+            context.write(routes::CERTIFICATE_UPLOAD, &[org], &request).await?
+        }
+        CertsVerb::Renew { name } => {
+            let done = context.write(routes::CERTIFICATE_RENEW, &[org, &name], &()).await?;
+            context.form.note("the result: holdfast certs");
+            done
+        }
+    };
+    follow::print_receipt(context, done).await
+}
+
+fn pem(file: &Path) -> Result<SecretText, Failure> {
+    let text = files::read_text(file, limits::CERTIFICATE_FILE as u64);
+    text.map(SecretText::new).map_err(|error| {
+        let what = format!("{} cannot be read as PEM: {error}", file.display());
+        Failure::usage(what, "holdfast certs upload --cert fullchain.pem --key privkey.pem")
+    })
+}
