@@ -38,7 +38,8 @@ const STRINGS: &[&str] = &[
     "WebhookId",
 ];
 const NUMBERS: &[&str] = &["Epoch", "EventId", "Generation", "Index", "Term", "Timestamp"];
-const OBJECTS: &[&str] = &["Capacity", "CertifiedKey", "Credential", "Held", "Manifest", "PinnedImage", "Transition"];
+const OBJECTS: &[&str] =
+    &["Capacity", "CertifiedKey", "Credential", "Held", "Manifest", "PinnedImage", "Transition"];
 
 fn main() {
     let kinds = [("String", STRINGS), ("u64", NUMBERS), ("Object", OBJECTS)];

@@ -58,7 +58,10 @@ pub use audit::{
     AuditType, AuditVerified, UnknownAuditType,
 };
 pub use backups::{ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus};
-pub use certificates::{CertificateDetails, CertificateRequest, CertificateRow, CertificateState, NodeCertificates, NodeCertificatesQuery};
+pub use certificates::{
+    CertificateDetails, CertificateRequest, CertificateRow, CertificateState, NodeCertificates,
+    NodeCertificatesQuery,
+};
 pub use channels::{ChannelKind, ChannelMessage, ChannelRequest, ChannelRow};
 pub use client::{Client, ClientError, session::Session};
 pub use cluster::{

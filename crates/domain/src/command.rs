@@ -1,10 +1,10 @@
 //! Commands, one variant per resource, and the context in which they are decided.
 
 use crate::{
-    apps::AppCommand, backups::BackupNote, cluster::ClusterCommand, config::ConfigCommand,
-    deploys::DeployCommand, event::Actor, instances::InstanceCommand, nodes::NodeCommand,
-    registries::RegistryCommand, requests::RequestCommand, secrets::SecretsCommand, tokens::TokenCommand,
-    users::UserCommand, webhooks::WebhookCommand,
+    apps::AppCommand, backups::BackupNote, certificates::CertificateCommand, cluster::ClusterCommand,
+    config::ConfigCommand, deploys::DeployCommand, event::Actor, instances::InstanceCommand,
+    nodes::NodeCommand, registries::RegistryCommand, requests::RequestCommand, secrets::SecretsCommand,
+    tokens::TokenCommand, users::UserCommand, webhooks::WebhookCommand,
 };
 use types::{EventId, RequestId, Timestamp};
 
@@ -15,6 +15,7 @@ pub enum Command {
     App(AppCommand),
     /// From the platform: records the result of a backup step.
     Backup(BackupNote),
+    Certificate(CertificateCommand),
     Cluster(ClusterCommand),
     Config(ConfigCommand),
     Deploy(DeployCommand),

@@ -6,7 +6,7 @@
 
 use crate::{
     apps::decide as apps,
-    backups,
+    backups, certificates,
     cluster::{ClusterCommand, decide as cluster},
     command::{Command, Context},
     config::decide as config,
@@ -159,6 +159,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     let decision = match command {
         Command::App(command) => apps::decide(state, command),
         Command::Backup(note) => backups::decide(state, note, context),
+        Command::Certificate(command) => certificates::decide(state, command, context),
         Command::Cluster(command) => cluster::decide(state, command, context),
         Command::Config(command) => config::decide(state, command, context),
         Command::Deploy(command) => deploys::decide(state, command, context),

@@ -6,6 +6,7 @@
 
 use crate::{
     backups::BackupNote,
+    certificates::CertificateEvent,
     config::ConfigEvent,
     confirmation::Confirmed,
     deploys::{DeployFailure, DeployKind},
@@ -313,6 +314,8 @@ pub enum Event {
         #[serde(with = "crate::codec::as_text")]
         http: HttpOptions,
     },
+    /// An event of certificates. Since format 4.
+    Certificate(CertificateEvent),
 }
 
 impl Event {
@@ -396,6 +399,7 @@ impl Event {
             Self::ClockCorrected { .. } => ("clock.corrected", Subject::Cluster),
             Self::FormatRaised { .. } => ("format.raised", Subject::Cluster),
             Self::ReleaseDeclared { release, .. } => ("release.created", Subject::Release(*release)),
+            Self::Certificate(event) => (event.kind(), event.subject()),
             Self::Registry(event) => (event.kind(), Subject::Org(event.org())),
         }
     }

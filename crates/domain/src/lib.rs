@@ -12,8 +12,8 @@
 //!
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
-//! `apps`, `backups`, `cluster`, `config`, `deploys`, `instances`, `nodes`, `registries`, `requests`, `routes`,
-//! `secrets`, `tokens`, `users`, `webhooks`.
+//! `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `nodes`, `registries`, `requests`,
+//! `routes`, `secrets`, `tokens`, `users`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
@@ -29,6 +29,7 @@
 mod apps;
 mod backups;
 mod bytes;
+pub mod certificates;
 mod cluster;
 pub mod codec;
 mod command;

@@ -275,5 +275,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
         );
     }
     let Held { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
-    EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes, ..EdgePlan::default() }
+    let served = state.served().map(|(_, host, found)| (host.clone(), found.facts().fingerprint.clone()));
+    let (certificates, challenges) = (served.collect(), state.certificates.offered());
+    EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes, certificates, challenges }
 }

@@ -18,6 +18,8 @@ pub struct Observed {
     pub listens: BTreeSet<u16>,
     /// Those that developers choose from for routes, as this server was told.
     pub route_ports: PortRange,
+    /// This server was told to order no certificates.
+    pub is_acme_off: bool,
     /// Every node it has heard of since.
     pub nodes: BTreeMap<NodeId, NodeStatus>,
 }

@@ -13,6 +13,7 @@
 
 pub use crate::apps::state::App;
 pub use crate::backups::{BackupDrilled, BackupFailed, BackupMade, Backups};
+pub use crate::certificates::Certificates;
 pub use crate::cluster::adoption::{ForeignReason, PlanHistory, PlanOrigin, Taken};
 pub use crate::cluster::state::MemberState;
 pub use crate::config::state::{
@@ -100,6 +101,7 @@ pub struct State {
     pub secrets: Secrets,
     /// At registries.
     pub logins: RegistryLogins,
+    pub certificates: Certificates,
     /// The event that last changed what edges do.
     pub edge_generation: Generation,
     /// How its generations are counted, and what it has adopted.
@@ -120,6 +122,7 @@ impl State {
             Event::Webhook(event) => self.webhooks.apply(event, envelope),
             Event::Secrets(event) => self.apply_secrets(envelope, event),
             Event::Registry(event) => self.apply_registry(envelope, event),
+            Event::Certificate(event) => self.apply_certificate(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }
     }

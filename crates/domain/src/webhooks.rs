@@ -10,6 +10,7 @@
 
 use crate::{
     backups::BackupNote,
+    certificates::{Age, CertificateEvent},
     cluster::decide::confirm,
     command::Context,
     config::{ConfigEvent, Who, decide::author_of},
@@ -354,6 +355,11 @@ impl State {
                 deploy,
                 failure: DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. },
             } => ("deploy.failed", self.deploys.get(deploy).and_then(|deploy| self.org_of(deploy.env))),
+            Event::Certificate(CertificateEvent::Aged { org, age, serves: Some(_), .. })
+                if *age != Age::Valid =>
+            {
+                ("certificate.expiring", Some(*org))
+            }
             // Nodes and backups serve all orgs.
             Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => ("node.offline", None),
             Event::BackupNoted { note: BackupNote::Failed { .. } } => ("backup.failed", None),
@@ -498,7 +504,7 @@ fn create_channel(
         || alerts.len() > ALERTS.len()
         || alerts.iter().any(|alert| !ALERTS.contains(&&**alert))
     {
-        let why = "must be some of deploy.failed, backup.failed, node.offline";
+        let why = "must be some of deploy.failed, backup.failed, node.offline, certificate.expiring";
         return Err(Rejection::Invalid { what: "what the channel reports".to_owned(), why });
     }
     let webhook = WebhookId::from_parts(context.now, context.dice(0));

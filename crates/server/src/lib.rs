@@ -31,6 +31,7 @@ pub use http::{
     serve::{Transport, serve, serve_with},
 };
 pub use resources::{
+    certificates::worker as acme,
     images::resolve::{ImageQuery, Images, Resolving},
     sessions::providers,
     webhooks::sender as webhooks,

@@ -9,6 +9,7 @@ use crate::{
     http::{self, Listener, serve::Transport},
     peer::{ApiCertificates, CaError, Identity},
     resources::{
+        certificates::worker::Acme,
         sessions::providers,
         webhooks::sender::{self, Webhooks},
     },
@@ -46,6 +47,8 @@ pub struct Config {
     pub route_ports: PortRange,
     /// Settings of webhook deliveries.
     pub webhooks: sender::Settings,
+    /// The ACME client; by default off.
+    pub acme: Acme,
     /// Which addresses it may connect to for webhooks, images and logins.
     pub egress: Policy,
     /// Image registries.
@@ -187,6 +190,7 @@ impl Server {
                 let listens = [Some(address), cluster.settings().listen].into_iter().flatten();
                 let listens = listens.map(|address| address.port()).collect();
                 core.heartbeats().set_ports(listens, config.route_ports);
+                core.heartbeats().set_acme_off(!config.acme.is_on());
                 Ok(Self { config, core, cluster, address, tls, owner, listener, writer, stop_peers })
             }
             Err(error) => {
@@ -243,6 +247,7 @@ impl Server {
             pin: pin.filter(|_| !http::can_have_socket(self.address)),
             providers: self.config.providers,
             webhooks: webhooks.clone(),
+            acme: self.config.acme.clone(),
             egress: self.config.egress,
             registries: self.config.registries,
             console: self.config.console,
@@ -250,6 +255,7 @@ impl Server {
         };
         let (core, cluster) = (self.core, self.cluster);
         parts.spawn(webhooks.run(core.clone(), stop.clone()));
+        parts.spawn(self.config.acme.run(core.clone(), stop.clone()));
         let router = http::router(core.clone(), options);
         let backups = self.config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
@@ -577,6 +583,7 @@ mod tests {
             webhooks: sender::Settings::default(),
             egress: Policy::default(),
             registries: Policy::default().into(),
+            acme: Acme::default(),
             master_key: None,
             console: None,
         };

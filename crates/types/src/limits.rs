@@ -1,10 +1,12 @@
 //! All limits. Hitting one gives a clear error, never a hang or a crash.
 
 mod acme;
+mod certificates;
 mod host;
 mod http;
 
 pub use acme::*;
+pub use certificates::*;
 pub use host::*;
 pub use http::*;
 

@@ -9,6 +9,7 @@
 //! Only new routes are checked: an environment keeps the ports that it has.
 
 use crate::{
+    certificates,
     event::{Actor, Event, Role},
     observed::{NodeStatus, Observed},
     state::{Holder, MemberState, Route, Scope, State},
@@ -210,7 +211,10 @@ pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<Strin
     let listen = match route.matches {
         RouteMatch::Tcp { listen } => listen,
         RouteMatch::Tls { .. } => return None,
-        RouteMatch::Http { .. } => return http_error(state, observed),
+        RouteMatch::Http { ref host, .. } => {
+            let reasons = [certificates::lacking(state, observed, host), http_error(state, observed)];
+            return reasons.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
+        }
     };
     if HOLDFAST_PORTS.contains(&listen) || of_servers(state, observed).contains(&listen) {
         return Some(format!(

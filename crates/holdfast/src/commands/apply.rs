@@ -121,6 +121,7 @@ async fn nothing_to_do(context: &Context, place: &Place, plan: &PlanAnswer) -> R
                 under_way.unwrap_or_default()
             )),
         }
+        follow::note_routes(context, place).await;
         return Ok(());
     };
     context

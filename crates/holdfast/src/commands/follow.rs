@@ -119,7 +119,21 @@ pub async fn finish(context: &Context, place: Option<&Place>, done: Executed) ->
         Form::Json => output::outcome_json(&done),
         Form::Text => output::outcome(&told(&done)),
     }
+    if let (Some(place), None) = (place.filter(|_| context.wait), &failure) {
+        note_routes(context, place).await;
+    }
     failure.map_or(Ok(()), Err)
+}
+
+/// Names the routes of an environment that do not serve, as for lack of a certificate: a deploy succeeds all the same.
+pub async fn note_routes(context: &Context, place: &Place) {
+    if context.form.is_text()
+        && let Ok(status) = context.client.read(routes::ENV, &place.names()).await
+    {
+        for (route, why) in status.routes.iter().filter_map(|route| Some((route, route.why.as_ref()?))) {
+            output::note(&format!("route {}: {why}", route.label()));
+        }
+    }
 }
 
 /// The receipt as people read it.

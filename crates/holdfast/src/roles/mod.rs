@@ -3,6 +3,7 @@
 //! A role that cannot start says why in one sentence and exits with 1. A running role stops in order on SIGTERM or
 //! SIGINT and exits with 0.
 
+mod acme;
 mod agent;
 mod child;
 pub mod config_file;

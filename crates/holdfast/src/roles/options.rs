@@ -1,5 +1,6 @@
 //! Options that several roles take. `up` passes them on to the roles that it starts.
 
+use super::acme::AcmeArgs;
 use crate::{commands::BackupKeyArgs, failure::Failure};
 use clap::Args;
 use egress::{Network, Policy};
@@ -39,6 +40,8 @@ pub struct ControlPlaneArgs {
     pub master_key: MasterKeyArgs,
     #[command(flatten)]
     pub backups: BackupsArgs,
+    #[command(flatten)]
+    pub acme: AcmeArgs,
     /// A network outside of the internet that webhooks can be in; --egress-allow allows it for registries too
     #[arg(long, env = "HOLDFAST_WEBHOOK_ALLOW", value_name = "NETWORK", value_delimiter = ',')]
     pub webhook_allow: Vec<Network>,

@@ -47,6 +47,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
         master_key: control.master_key.source(),
         route_ports: control.route_ports,
         webhooks: WebhookSettings { allow: control.webhook_allow, again: control.webhook_again },
+        acme: control.acme.client()?,
         egress: control.egress.policy(),
         registries: control.egress.registries()?,
         console: Some(console::router),

@@ -6,7 +6,8 @@
 
 use super::{Answer, Core, sequencer::Proposal};
 use domain::{
-    Actor, State,
+    Actor, Command, State,
+    certificates::{CertificateCommand, is_untidy},
     plan::{self, Observed, Step},
     state::RouteState,
 };
@@ -49,6 +50,10 @@ pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &Cancell
     parts.spawn(run_periodically(INTERVAL, core.clone(), shutdown.clone(), plan::liveness));
     parts.spawn(run_periodically(INTERVAL, core.clone(), shutdown.clone(), |state, _, now| {
         plan::garbage(state, now)
+    }));
+    parts.spawn(run_periodically(INTERVAL, core.clone(), shutdown.clone(), |state, _, now| {
+        let (command, why) = (Command::Certificate(CertificateCommand::Tidy), "time has passed".to_owned());
+        is_untidy(state, now).then_some(Step { command, cause: state.head, why }).into_iter().collect()
     }));
     let observed = core.clone();
     let staging = move |state: &State, _: &Observed, now| {
@@ -258,7 +263,7 @@ async fn propose(core: &Core, steps: Vec<Step>) {
 mod tests {
     use super::*;
     use domain::{
-        ClusterCommand, Command, NewToken, RequestCommand,
+        ClusterCommand, NewToken, RequestCommand,
         config::{ChangeStep, ConfigCommand, Edit, Inherits, Put, Value},
     };
     use rt::{Clock, OsRandom, SimClock};

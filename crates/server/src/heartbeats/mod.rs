@@ -207,6 +207,11 @@ impl Heartbeats {
         (observed.listens, observed.route_ports) = (listens, route_ports);
     }
 
+    /// Notes that this server orders no certificates.
+    pub fn set_acme_off(&self, is_off: bool) {
+        self.known.lock().observed.is_acme_off = is_off;
+    }
+
     /// Ports that the edge of a node must not open; none while not all are known.
     pub fn reserved_on(&self, state: &State, node: NodeId) -> Option<BTreeSet<u16>> {
         domain::routes::ports::reserved_on(state, &self.known.lock().observed, node)

@@ -54,6 +54,7 @@ use crate::{
     core::Core,
     resources::{
         audit::Mirrors,
+        certificates::worker::Acme,
         config::change_feed::ChangeFeed,
         images::resolve::{self, Images, ResolvedImages},
         logs::LogRelay,
@@ -99,6 +100,8 @@ pub struct Options {
     pub providers: Option<providers::Settings>,
     /// The sender of webhooks.
     pub webhooks: Webhooks,
+    /// The ACME client.
+    pub acme: Acme,
     /// The web console.
     pub console: Option<Pages>,
 }
@@ -122,6 +125,7 @@ impl Default for Options {
             pin: None,
             providers: None,
             webhooks: Webhooks::new(sender::Settings::default(), Policy::default()),
+            acme: Acme::default(),
             console: None,
         }
     }
@@ -147,6 +151,7 @@ pub struct Shared {
     pub(crate) figures: HttpMetrics,
     pub(crate) in_flight: inflight_requests::InFlightRequests,
     pub(crate) webhooks: Webhooks,
+    pub(crate) acme: Acme,
     pub(crate) streams: streams::Slots,
     pub(crate) node_streams: streams::Slots,
     pub(crate) watches: streams::Slots,
@@ -210,6 +215,7 @@ fn shared(core: Core, options: Options) -> Http {
         figures: HttpMetrics::default(),
         in_flight: inflight_requests::InFlightRequests::default(),
         webhooks: options.webhooks,
+        acme: options.acme,
         streams: streams::Slots::new(options.streams),
         node_streams: streams::Slots::new(options.node_streams),
         watches: streams::Slots::new(options.watches),

@@ -288,9 +288,14 @@ fn unsealed(fields: &mut serde_json::Value) {
         if let Some(key) = fields.get_mut("key").and_then(Value::as_object_mut) {
             key.remove("key");
         }
-        if let Some(password) = fields.get_mut("sealed") {
-            *password = "[sealed]".into();
+        if let Some(sealed) = fields.get_mut("sealed").filter(|sealed| !sealed.is_null()) {
+            *sealed = "[sealed]".into();
         }
+        if let Some(certificate) = fields.get_mut("certificate") {
+            *certificate = certificate["facts"].take();
+        }
+        // The rate limits of a CA are counted by the domains of all orgs.
+        fields.remove("spent");
         let set = fields.get_mut("set").and_then(Value::as_object_mut);
         set.into_iter().flat_map(serde_json::Map::values_mut).for_each(|value| *value = "[sealed]".into());
     }
@@ -308,7 +313,8 @@ fn data(event: &domain::Event) -> serde_json::Value {
         Value::Object(map) => map.into_iter().next().map_or(Value::Null, |(_, fields)| fields),
         other => other,
     };
-    if matches!(event, domain::Event::Secrets(_) | domain::Event::Registry(_)) {
+    if matches!(event, domain::Event::Secrets(_) | domain::Event::Registry(_) | domain::Event::Certificate(_))
+    {
         unsealed(&mut fields);
     }
     if let Value::Object(fields) = &mut fields {

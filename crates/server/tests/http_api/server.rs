@@ -18,6 +18,7 @@ async fn start(dir: &Path) -> (Client, CancellationToken, tokio::task::JoinHandl
         providers: None,
         route_ports: Default::default(),
         console: Some(console::router),
+        acme: Default::default(),
         master_key: None,
         webhooks: Default::default(),
         egress: Default::default(),

@@ -353,6 +353,7 @@ async fn a_server_moves_releases_on_by_itself_and_stops_one_that_makes_clients_u
         egress: Default::default(),
         registries: egress::Policy::default().into(),
         console: Some(console::router),
+        acme: Default::default(),
         master_key: None,
     };
     let server = unlocked(config).await;

@@ -122,6 +122,7 @@ impl Sender {
             backups: None,
             providers: None,
             console: Some(console::router),
+            acme: Default::default(),
             master_key: None,
             webhooks: Settings { again: DurationMs::from_ms(1), ..Settings::default() },
             egress: Policy::new(allow),

@@ -5,7 +5,10 @@ use crate::{
     context::Context,
     output::{ago, span},
 };
-use api::{BackupStatus, ClientError, ClusterStatus, Code, NodeRow, ViewRow, Whoami, routes};
+use api::{
+    BackupStatus, CertificateRow, CertificateState, ClientError, ClusterStatus, Code, NodeRow, ViewRow,
+    Whoami, routes,
+};
 use rt::Clock as _;
 use types::{DurationMs, Timestamp, limits};
 
@@ -52,6 +55,8 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
     let rows = client.rows(routes::NODES, &[]).await;
     findings.extend(permitted("nodes", rows, |rows| nodes(&rows, now)));
     findings.extend(permitted("views", client.rows(routes::VIEWS, &[]).await, |rows| views(&rows)));
+    let rows = client.rows(routes::CERTIFICATES, &[&context.org]).await;
+    findings.extend(permitted("certificates", rows, |rows| certificates(&rows, now)));
     findings
 }
 
@@ -137,6 +142,26 @@ fn backups(status: Option<&BackupStatus>) -> Finding {
     let age = DurationMs::from_ms(last.age_ms);
     let what = format!("the last one has event {} and is {} old", last.event, span(age));
     Finding::judge("backups", age > BACKUP_OLD, what, next)
+}
+
+fn certificates(rows: &[CertificateRow], now: Timestamp) -> Vec<Finding> {
+    let finding = |row: &CertificateRow| {
+        let left = row.certificate.as_ref().map(|found| span(found.not_after.since(now).roughly()));
+        let what = match row.state {
+            CertificateState::Missing => "has no certificate".to_owned(),
+            CertificateState::Expired => "has a certificate that has expired".to_owned(),
+            CertificateState::Expiring => format!("has a certificate that expires in {}", left?),
+            CertificateState::Valid if row.error.is_some() => format!("is not renewed, with {} left", left?),
+            CertificateState::Valid | CertificateState::Unused => return None,
+        };
+        let why = row.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        Some(Finding::attention("certificates", format!("{} {what}{why}", row.name), "holdfast certs"))
+    };
+    let findings: Vec<Finding> = rows.iter().filter_map(finding).collect();
+    match findings.is_empty() && !rows.is_empty() {
+        true => vec![Finding::ok("certificates", format!("{} names, none expires soon", rows.len()))],
+        false => findings,
+    }
 }
 
 fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {

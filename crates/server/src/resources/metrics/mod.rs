@@ -1,5 +1,6 @@
 //! Metrics in the Prometheus text format. They are public, so they contain no names of orgs, apps or users.
 
+mod certificates;
 mod cluster;
 mod configuration;
 mod nodes;
@@ -69,6 +70,7 @@ fn write(http: &Shared, is_closed: bool) -> String {
     config_figures(http, &mut page);
     backup_figures(http, &mut page);
     configuration::figures(http, &mut page);
+    certificates::figures(http, &mut page);
     let help =
         "1 if the master key of this member opens nothing that is sealed: it is missing, or another one.";
     page.gauge("secrets_closed", help, u8::from(is_closed));

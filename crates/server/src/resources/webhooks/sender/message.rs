@@ -8,6 +8,7 @@ use crate::{
 use api::{ChannelMessage, WebhookMessage, routes};
 use domain::{
     BackupNote, Envelope, Event, State, author_of,
+    certificates::{Age, CertificateEvent},
     config::{ConfigEvent, Stage, Who},
     state::Webhook,
     webhooks::{self, Channel},
@@ -164,6 +165,13 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
         Event::NodeHealthChanged { node, .. } => {
             let name = state.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.to_string());
             ("node.offline", format!("Node {name} is offline: it does not renew its lease"))
+        }
+        Event::Certificate(CertificateEvent::Aged { serves: Some(host), not_after, age, .. }) => {
+            let ends = if *age == Age::Expired { "has expired" } else { "expires" };
+            (
+                "certificate.expiring",
+                format!("The certificate of {host} {ends} at {not_after}; see holdfast certs"),
+            )
         }
         _ => ("test", format!("Test notification from Holdfast, cluster {}", state.cluster)),
     }

@@ -1,0 +1,492 @@
+//! Certificates for the hosts of HTTP routes: uploaded ones, those from ACME, and orders in progress.
+//!
+//! Everything is stored by org and name, and a host is served only with a certificate of the org that routes it. Private
+//! keys are stored [`Sealed`]. Time passes by events ([`CertificateEvent::Aged`]), so that the choice of a certificate,
+//! and with it the plan of edges, depends on the state alone.
+
+use crate::{
+    cluster::decide::confirm,
+    codec::as_text,
+    command::Context,
+    confirmation::Confirmed,
+    decide::{Decision, at_most, conflict, done, missing},
+    event::{Envelope, Event, Subject},
+    observed::Observed,
+    rejection::Rejection,
+    secrets::Sealed,
+    state::State,
+};
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use types::{
+    Digest, DurationMs, HostPattern, OrgId, PathPrefix, Timestamp,
+    certificate::{Facts, Ledger, Renewal},
+    limits,
+    plan::{Challenge, RouteMatch},
+};
+
+/// A certificate with its sealed key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    /// What it says.
+    #[serde(with = "as_text")]
+    pub facts: Facts,
+    /// The certificate, then its issuers, in PEM.
+    pub chain: String,
+    /// The private key, sealed for the org and the fingerprint.
+    pub sealed: Sealed,
+}
+
+/// How far a certificate is in its lifetime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Age {
+    /// It has time left.
+    Valid,
+    /// It should have been renewed by now: see [`limits::CERTIFICATE_WARNING`].
+    Expiring,
+    /// Its time is over.
+    Expired,
+}
+
+impl Age {
+    /// The age of a certificate at a time.
+    pub fn of(facts: &Facts, now: Timestamp) -> Self {
+        let warning = DurationMs::from_ms(facts.lifetime().as_ms() / 6).min(limits::CERTIFICATE_WARNING);
+        match facts.not_after.since(now) {
+            left if left.as_ms() == 0 => Self::Expired,
+            left if left <= warning => Self::Expiring,
+            _ => Self::Valid,
+        }
+    }
+}
+
+/// Events of certificates. Stored: see [`crate::Event`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
+pub enum CertificateEvent {
+    /// A user uploaded a certificate. For each of its names it replaces what was uploaded before.
+    Uploaded { org: OrgId, certificate: Arc<Certificate> },
+    /// A user deleted a certificate, for all of its names.
+    Deleted { org: OrgId, fingerprint: Digest },
+    /// A user asked for a new certificate.
+    Requested { org: OrgId, host: HostPattern },
+    /// The CA issued a certificate, which ends the order.
+    Issued {
+        org: OrgId,
+        host: HostPattern,
+        certificate: Arc<Certificate>,
+        #[serde(with = "as_text")]
+        renewal: Arc<Renewal>,
+    },
+    /// An order failed, or the CA suggested when to renew.
+    Scheduled {
+        org: OrgId,
+        host: HostPattern,
+        #[serde(with = "as_text")]
+        renewal: Arc<Renewal>,
+    },
+    /// The order in progress with its key, so that another leader can finish it; none when it is given up.
+    OrderStored { org: OrgId, host: HostPattern, sealed: Option<Sealed> },
+    /// Edges answer this challenge for the host; none when it is withdrawn.
+    Challenged { org: OrgId, host: HostPattern, key_authorization: Option<String> },
+    /// A certificate got older, or younger because the clock was corrected. `serves` is a host that had it until now.
+    Aged { org: OrgId, fingerprint: Digest, not_after: Timestamp, age: Age, serves: Option<HostPattern> },
+    /// A name needs no certificate from ACME and has no valid one: what was stored for it is removed.
+    Dropped { org: OrgId, host: HostPattern },
+    /// The account at a CA, with its key.
+    AccountStored { directory: String, sealed: Option<Sealed> },
+    /// A part of the rate limits of a CA was used.
+    LimitsUsed { spent: Ledger },
+}
+
+impl CertificateEvent {
+    /// The stable name that users and scripts see.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Uploaded { .. } => "certificate.uploaded",
+            Self::Deleted { .. } => "certificate.deleted",
+            Self::Requested { .. } => "certificate.requested",
+            Self::Issued { .. } => "certificate.issued",
+            Self::Scheduled { renewal, .. } if renewal.failure().is_some() => "certificate.order_failed",
+            Self::Scheduled { .. } => "certificate.scheduled",
+            Self::OrderStored { .. } => "certificate.order_stored",
+            Self::Challenged { key_authorization: Some(_), .. } => "certificate.challenge_offered",
+            Self::Challenged { .. } => "certificate.challenge_withdrawn",
+            Self::Aged { age: Age::Valid, .. } => "certificate.valid",
+            Self::Aged { age: Age::Expiring, .. } => "certificate.expiring",
+            Self::Aged { age: Age::Expired, .. } => "certificate.expired",
+            Self::Dropped { .. } => "certificate.dropped",
+            Self::AccountStored { .. } => "acme.account_stored",
+            Self::LimitsUsed { .. } => "acme.limits_used",
+        }
+    }
+
+    /// The aggregate it belongs to: the account and the rate limits are shared by all orgs.
+    pub const fn subject(&self) -> Subject {
+        match self {
+            Self::Uploaded { org, .. }
+            | Self::Deleted { org, .. }
+            | Self::Requested { org, .. }
+            | Self::Issued { org, .. }
+            | Self::Scheduled { org, .. }
+            | Self::OrderStored { org, .. }
+            | Self::Challenged { org, .. }
+            | Self::Aged { org, .. }
+            | Self::Dropped { org, .. } => Subject::Org(*org),
+            Self::AccountStored { .. } | Self::LimitsUsed { .. } => Subject::Cluster,
+        }
+    }
+}
+
+/// Commands about certificates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
+pub enum CertificateCommand {
+    /// Stores a certificate of a user, which the server has checked against its key.
+    Upload { org: OrgId, certificate: Arc<Certificate> },
+    /// Has a certificate ordered now.
+    Renew { org: OrgId, host: HostPattern },
+    /// Deletes a certificate.
+    Delete { org: OrgId, fingerprint: Digest, confirmed: Confirmed },
+    /// From the ACME worker: stores a step of an order, unless the org has no route for its host any more.
+    Record(CertificateEvent),
+    /// From the platform: see [`is_untidy`].
+    Tidy,
+}
+
+/// Decides a command about certificates.
+pub(crate) fn decide(
+    state: &State,
+    command: &CertificateCommand,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    if state.format < 4 {
+        return Err(Rejection::NotUpgraded);
+    }
+    match command {
+        CertificateCommand::Upload { org, certificate } => upload(state, *org, certificate),
+        CertificateCommand::Renew { org, host } => renew(state, *org, host),
+        CertificateCommand::Delete { org, fingerprint, confirmed } => {
+            let mut all = state.certificates.all();
+            if !all.any(|((of, _), stored)| of == org && stored.facts().fingerprint == *fingerprint) {
+                return Err(missing(format!("certificate {fingerprint}")));
+            }
+            let mut decision = confirm("certs delete", fingerprint.as_str(), confirmed)?;
+            let deleted = CertificateEvent::Deleted { org: *org, fingerprint: fingerprint.clone() };
+            decision.events.push(Event::Certificate(deleted));
+            decision.done.summary = format!("deleted certificate {fingerprint}");
+            Ok(decision)
+        }
+        CertificateCommand::Record(event) => Ok(record(state, event)),
+        CertificateCommand::Tidy => {
+            let events = tidying(state, context.now).into_iter().take(limits::COMMAND_EVENTS);
+            Ok(done(events.map(Event::Certificate).collect(), "tidied certificates"))
+        }
+    }
+}
+
+fn upload(state: &State, org: OrgId, certificate: &Arc<Certificate>) -> Result<Decision, Rejection> {
+    state.has_org(org)?;
+    let Facts { names, not_after, .. } = &certificate.facts;
+    let kept = state.certificates.uploaded.keys().filter(|(of, _)| *of == org).map(|(_, name)| name);
+    let count = kept.chain(names).collect::<BTreeSet<_>>().len();
+    at_most("names in the uploaded certificates of an org", count, limits::UPLOADED_NAMES)?;
+    let of_others = state.routes.values().filter(|route| state.org_of(route.env) != Some(org));
+    for theirs in of_others.filter_map(|route| route.matches.host()) {
+        if let Some(name) = names.iter().find(|name| name.overlaps(&theirs)) {
+            let cannot = "be in a certificate of this org: upload one without that name";
+            return Err(conflict(name.as_str(), "routed by another org", cannot));
+        }
+    }
+    let names = match names.as_slice() {
+        [first, _, _, _, ..] => format!("{first} and {} more names", names.len() - 1),
+        few => few.iter().map(HostPattern::as_str).collect::<Vec<_>>().join(", "),
+    };
+    let event = CertificateEvent::Uploaded { org, certificate: certificate.clone() };
+    let summary = format!("uploaded a certificate for {names}, valid until {not_after}");
+    Ok(done(vec![Event::Certificate(event)], summary))
+}
+
+fn renew(state: &State, org: OrgId, host: &HostPattern) -> Result<Decision, Rejection> {
+    if state.org_of_host(host) != Some(org) {
+        return Err(missing(format!("an HTTP route for {host}")));
+    }
+    if !state.needs_acme(org, host) {
+        let cannot = "be renewed by ACME: upload a newer one, or remove it with holdfast certs delete";
+        return Err(conflict(format!("the certificate of {host}"), "an uploaded one", cannot));
+    }
+    let event = CertificateEvent::Requested { org, host: host.clone() };
+    Ok(done(vec![Event::Certificate(event)], format!("ordering a certificate for {host}")))
+}
+
+fn record(state: &State, event: &CertificateEvent) -> Decision {
+    use CertificateEvent::{AccountStored, Challenged, Issued, LimitsUsed, OrderStored, Scheduled};
+    let stored = &state.certificates;
+    let is_news = match event {
+        OrderStored { org, host, sealed: None } => stored.orders.contains_key(&(*org, host.clone())),
+        Challenged { org, host, key_authorization: None } => {
+            stored.challenges.contains_key(&(*org, host.clone()))
+        }
+        Issued { org, host, .. } => state.org_of_host(host) == Some(*org),
+        Scheduled { org, host, .. } | OrderStored { org, host, .. } | Challenged { org, host, .. } => {
+            state.needs_acme(*org, host)
+        }
+        other => matches!(other, AccountStored { .. } | LimitsUsed { .. }),
+    };
+    done(is_news.then(|| Event::Certificate(event.clone())).into_iter().collect(), event.kind())
+}
+
+/// Whether [`CertificateCommand::Tidy`] has work: a certificate has aged, a challenge is too old, or something is stored
+/// for a name that does not need it.
+pub fn is_untidy(state: &State, now: Timestamp) -> bool {
+    !tidying(state, now).is_empty()
+}
+
+fn tidying(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
+    let (stored, mut events) = (&state.certificates, Vec::new());
+    let aged = stored.all().filter(|(_, found)| found.age != Age::of(found.facts(), now));
+    let aged: BTreeMap<_, _> =
+        aged.map(|((org, _), found)| ((*org, &found.facts().fingerprint), found.facts())).collect();
+    if !aged.is_empty() {
+        let served = state.served().map(|(org, host, found)| ((org, &found.facts().fingerprint), host));
+        let served: BTreeMap<_, _> = served.collect();
+        events.extend(aged.into_iter().map(|(key, facts)| CertificateEvent::Aged {
+            org: key.0,
+            fingerprint: facts.fingerprint.clone(),
+            not_after: facts.not_after,
+            age: Age::of(facts, now),
+            serves: served.get(&key).map(|host| (*host).clone()),
+        }));
+    }
+    for ((org, host), (_, since)) in &stored.challenges {
+        if now.since(*since) >= limits::CHALLENGE_KEPT || !state.needs_acme(*org, host) {
+            events.push(CertificateEvent::Challenged {
+                org: *org,
+                host: host.clone(),
+                key_authorization: None,
+            });
+        }
+    }
+    for (org, host) in stored.orders.keys().filter(|(org, host)| !state.needs_acme(*org, host)) {
+        events.push(CertificateEvent::OrderStored { org: *org, host: host.clone(), sealed: None });
+    }
+    // A valid certificate outlives its route: a new one for each deploy would use up the CA's limits.
+    for key @ (org, host) in stored.renewals.keys() {
+        let is_kept = stored.issued.get(key).is_some_and(|found| found.age != Age::Expired);
+        if !is_kept && !state.needs_acme(*org, host) {
+            events.push(CertificateEvent::Dropped { org: *org, host: host.clone() });
+        }
+    }
+    events
+}
+
+/// A certificate in the state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stored {
+    /// The certificate.
+    pub certificate: Arc<Certificate>,
+    /// Its age, as of the last event about it.
+    pub age: Age,
+    /// A user uploaded it.
+    pub is_uploaded: bool,
+}
+
+impl Stored {
+    /// What it says.
+    pub fn facts(&self) -> &Facts {
+        &self.certificate.facts
+    }
+}
+
+/// Something for each name of each org.
+pub type ByName<T> = OrdMap<(OrgId, HostPattern), T>;
+
+/// All certificates, and the state of ACME.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificates {
+    /// For each name, the last upload that has it.
+    pub uploaded: ByName<Stored>,
+    /// The last certificate from ACME.
+    pub issued: ByName<Stored>,
+    /// How ordering goes. Every name in `issued` is here.
+    pub renewals: ByName<Arc<Renewal>>,
+    /// Orders in progress.
+    pub orders: ByName<Sealed>,
+    /// Key authorizations that edges answer with, and since when.
+    pub challenges: ByName<(String, Timestamp)>,
+    /// Accounts, by the URL of the CA's directory.
+    pub accounts: OrdMap<String, Sealed>,
+    /// The use of rate limits.
+    pub ledger: Arc<Ledger>,
+}
+
+impl Certificates {
+    /// Every certificate, once for each name that it is stored for.
+    pub fn all(&self) -> impl Iterator<Item = (&(OrgId, HostPattern), &Stored)> {
+        self.uploaded.iter().chain(&self.issued)
+    }
+
+    /// The certificate that a host of an org is served with. Uploaded comes before issued, then the exact name before a
+    /// wildcard. An expired one is chosen only if all are: clients then say what is wrong.
+    pub fn chosen(&self, org: OrgId, host: &HostPattern) -> Option<&Stored> {
+        let parent = host.as_str().split_once('.').filter(|(label, _)| *label != "*");
+        let wildcard = parent.and_then(|(_, parent)| format!("*.{parent}").parse().ok());
+        let keys = [Some(host.clone()), wildcard].map(|name| Some((org, name?)));
+        let maps = [&self.uploaded, &self.issued].into_iter();
+        let all = maps.flat_map(|map| keys.iter().flatten().filter_map(move |key| map.get(key)));
+        all.min_by_key(|found| found.age == Age::Expired)
+    }
+
+    /// The challenges in the plan of edges.
+    pub(crate) fn offered(&self) -> Vec<Challenge> {
+        let challenge = |((_, host), (text, _)): (&(OrgId, HostPattern), &(String, Timestamp))| {
+            Some(Challenge { host: host.exact()?, key_authorization: text.clone() })
+        };
+        self.challenges.iter().filter_map(challenge).collect()
+    }
+
+    /// The places of a certificate of an org.
+    fn names_of(map: &ByName<Stored>, org: OrgId, fingerprint: &Digest) -> Vec<(OrgId, HostPattern)> {
+        let its =
+            map.iter().filter(|((of, _), found)| *of == org && found.facts().fingerprint == *fingerprint);
+        its.map(|(key, _)| key.clone()).collect()
+    }
+
+    fn apply(&mut self, event: &CertificateEvent, at: Timestamp) {
+        let stored = |certificate: &Arc<Certificate>, is_uploaded| Stored {
+            certificate: certificate.clone(),
+            age: Age::Valid,
+            is_uploaded,
+        };
+        match event.clone() {
+            CertificateEvent::Uploaded { org, certificate } => {
+                let names = certificate.facts.names.iter();
+                self.uploaded.extend(names.map(|name| ((org, name.clone()), stored(&certificate, true))));
+            }
+            CertificateEvent::Deleted { org, fingerprint } => {
+                for key in Self::names_of(&self.uploaded, org, &fingerprint) {
+                    self.uploaded.remove(&key);
+                }
+                for key in Self::names_of(&self.issued, org, &fingerprint) {
+                    self.issued.remove(&key);
+                    self.renewals.remove(&key);
+                }
+            }
+            CertificateEvent::Requested { org, host } => {
+                Arc::make_mut(self.renewals.entry((org, host)).or_default()).request();
+            }
+            CertificateEvent::Issued { org, host, certificate, renewal } => {
+                self.orders.remove(&(org, host.clone()));
+                self.renewals.insert((org, host.clone()), renewal);
+                self.issued.insert((org, host), stored(&certificate, false));
+            }
+            CertificateEvent::Scheduled { org, host, renewal } => {
+                set(&mut self.renewals, (org, host), Some(renewal))
+            }
+            CertificateEvent::OrderStored { org, host, sealed } => set(&mut self.orders, (org, host), sealed),
+            CertificateEvent::Challenged { org, host, key_authorization } => {
+                set(&mut self.challenges, (org, host), key_authorization.map(|text| (text, at)));
+            }
+            CertificateEvent::Aged { org, fingerprint, age, .. } => {
+                for map in [&mut self.uploaded, &mut self.issued] {
+                    for key in Self::names_of(map, org, &fingerprint) {
+                        map.entry(key).and_modify(|found| found.age = age);
+                    }
+                }
+            }
+            CertificateEvent::Dropped { org, host } => {
+                self.issued.remove(&(org, host.clone()));
+                self.renewals.remove(&(org, host));
+            }
+            CertificateEvent::AccountStored { directory, sealed } => {
+                set(&mut self.accounts, directory, sealed)
+            }
+            CertificateEvent::LimitsUsed { spent } => Arc::make_mut(&mut self.ledger).merge(&spent, at),
+        }
+    }
+}
+
+fn set<K: Clone + Ord, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+}
+
+impl State {
+    /// The hosts of HTTP routes, in order and each once, with their orgs.
+    pub fn http_hosts(&self) -> impl Iterator<Item = (OrgId, &HostPattern)> {
+        let mut last = None;
+        self.route_keys.iter().filter_map(move |(key, id)| match key {
+            RouteMatch::Http { host, .. } if last.replace(host) != Some(host) => {
+                Some((self.org_of(self.routes.get(id)?.env)?, host))
+            }
+            _ => None,
+        })
+    }
+
+    /// Those of them that have a certificate, with it.
+    pub fn served(&self) -> impl Iterator<Item = (OrgId, &HostPattern, &Stored)> {
+        self.http_hosts().filter_map(|(org, host)| Some((org, host, self.certificates.chosen(org, host)?)))
+    }
+
+    /// The org that has HTTP routes for exactly this host.
+    pub fn org_of_host(&self, host: &HostPattern) -> Option<OrgId> {
+        let first = RouteMatch::Http { host: host.clone(), path: PathPrefix::default() };
+        let (key, id) = self.route_keys.range(first..).next()?;
+        let is_its = matches!(key, RouteMatch::Http { host: found, .. } if found == host);
+        self.org_of(self.routes.get(id).filter(|_| is_its)?.env)
+    }
+
+    /// Whether an org routes a host and has uploaded no certificate for it that is still valid.
+    pub fn needs_acme(&self, org: OrgId, host: &HostPattern) -> bool {
+        let is_own = |found: &Stored| found.is_uploaded && found.age != Age::Expired;
+        self.org_of_host(host) == Some(org) && !self.certificates.chosen(org, host).is_some_and(is_own)
+    }
+
+    pub(crate) fn apply_certificate(&mut self, envelope: &Envelope, event: &CertificateEvent) {
+        use CertificateEvent::{Aged, Challenged, Deleted, Dropped, Issued, Uploaded};
+        match event.subject() {
+            Subject::Org(org) => {
+                drop(self.orgs.entry(org).and_modify(|org| org.sequence = envelope.sequence))
+            }
+            _ => self.cluster_sequence = envelope.sequence,
+        }
+        self.certificates.apply(event, envelope.at);
+        if let Uploaded { .. }
+        | Deleted { .. }
+        | Issued { .. }
+        | Challenged { .. }
+        | Aged { .. }
+        | Dropped { .. } = event
+        {
+            self.edge_generation = self.generation_of(envelope.id);
+        }
+    }
+}
+
+/// Why nothing is ordered while servers run with `--acme-directory off`.
+pub const ACME_OFF: &str = "the server runs with --acme-directory off; upload a certificate: holdfast certs upload --cert FILE --key FILE";
+
+/// Why the host of an HTTP route has no valid certificate, if it has none.
+pub(crate) fn lacking(state: &State, observed: &Observed, host: &HostPattern) -> Option<String> {
+    let org = state.org_of_host(host)?;
+    let what = match state.certificates.chosen(org, host) {
+        Some(found) if found.age != Age::Expired => return None,
+        Some(found) => format!("its certificate expired at {}", found.facts().not_after),
+        None => "no certificate yet".to_owned(),
+    };
+    let renewal = state.certificates.renewals.get(&(org, host.clone()));
+    let why = match renewal.and_then(|renewal| renewal.failure()) {
+        _ if observed.is_acme_off => ACME_OFF,
+        Some(failure) => &failure.message,
+        None => "one is being ordered; see holdfast certs",
+    };
+    Some(format!("{what}: {why}"))
+}

@@ -1,0 +1,69 @@
+//! The options of a server for certificates from an ACME server.
+
+use crate::{failure::Failure, files};
+use clap::Args;
+use server::acme::{Acme, Config, ExternalAccount, LETS_ENCRYPT};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
+use types::limits;
+
+/// Which CA is asked for certificates, and how.
+#[derive(Clone, Debug, Args)]
+pub struct AcmeArgs {
+    /// The ACME directory of the CA for the hosts of HTTP routes, or off; must be the same on every server. Ordering
+    /// a certificate accepts the CA's terms of service
+    #[arg(long, env = "HOLDFAST_ACME_DIRECTORY", value_name = "URL", default_value = LETS_ENCRYPT)]
+    pub acme_directory: String,
+    /// The contact address of the account at the CA
+    #[arg(long, value_name = "ADDRESS")]
+    pub acme_email: Option<String>,
+    /// Root certificates in PEM that the ACME directory is trusted by, besides those of the system
+    #[arg(long, value_name = "FILE")]
+    pub acme_ca_file: Option<PathBuf>,
+    /// The key id of an external account binding, if the CA requires one
+    #[arg(long, value_name = "ID", requires = "acme_eab_key_file")]
+    pub acme_eab_kid: Option<String>,
+    /// The file with the HMAC key of the external account binding, in base64url
+    #[arg(long, value_name = "FILE", requires = "acme_eab_kid")]
+    pub acme_eab_key_file: Option<PathBuf>,
+    /// A program that sets TXT records, which wildcards need; it is run as: PROGRAM present|cleanup NAME VALUE
+    #[arg(long, value_name = "PROGRAM")]
+    pub acme_dns_command: Option<PathBuf>,
+    /// The DNS server that is asked where names lead, as in 192.0.2.53:53 [default: the resolver of the system]
+    #[arg(long, value_name = "ADDRESS")]
+    pub acme_resolver: Option<SocketAddr>,
+    /// An address that leads to the edges from outside, as behind NAT or a load balancer; can be repeated
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    pub public_address: Vec<IpAddr>,
+}
+
+impl AcmeArgs {
+    /// The client, checked as far as possible without asking the CA.
+    ///
+    /// # Errors
+    /// An option cannot be used.
+    pub fn client(self) -> Result<Acme, Failure> {
+        if self.acme_directory == "off" {
+            return Ok(Acme::default());
+        }
+        let unusable = |what| Failure::usage(what, "holdfast server --help describes the --acme-… options");
+        let key = self.acme_eab_key_file.map(|file| {
+            let read = files::read_text(&file, limits::KEY_PEM as u64);
+            read.map_err(|error| unusable(format!("--acme-eab-key-file {}: {error}", file.display())))
+        });
+        let config = Config {
+            email: self.acme_email,
+            ca_file: self.acme_ca_file,
+            external_account: self
+                .acme_eab_kid
+                .zip(key.transpose()?)
+                .map(|(kid, key)| ExternalAccount { kid, key }),
+            dns_command: self.acme_dns_command,
+            resolver: self.acme_resolver,
+            ..Config::new(self.acme_directory)
+        };
+        Acme::new(config, self.public_address).map_err(|error| unusable(error.to_string()))
+    }
+}

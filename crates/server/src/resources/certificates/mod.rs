@@ -1,0 +1,207 @@
+//! Certificates: list, upload, renew, delete. A private key leaves the server only for an edge whose plan names it.
+
+pub(crate) mod worker;
+
+use super::nodes::plans::check_role;
+use crate::{
+    core::Core,
+    encryption::KeyError,
+    http::{
+        Caller, GuardedAction, Http, PathParams, Query, RawRequest, Read, Result, Shown, Versioned, Write,
+        layers::forwarding, missing, refused,
+    },
+};
+use api::{
+    ActRequest, CertificateDetails, CertificateRequest, CertificateRow, CertificateState, Code,
+    NodeCertificates, NodeCertificatesQuery, Page, Problem,
+};
+use axum::{
+    extract::State,
+    response::{IntoResponse as _, Response},
+};
+use domain::{
+    Command,
+    certificates::{ACME_OFF, Age, Certificate, CertificateCommand, Stored},
+    state::NodeState,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use types::{
+    Digest, HostPattern, OrgId, Timestamp, limits,
+    plan::{CertifiedKey, NodeRole},
+};
+
+/// `GET …/certificates`
+pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>> {
+    let (state, acme, now) = (&read.state, &read.http.acme, read.http.core.now());
+    let stored = &state.certificates;
+    let served = state.served().filter(|(of, ..)| *of == org);
+    let served: BTreeSet<&Digest> = served.map(|(.., found)| &found.facts().fingerprint).collect();
+    let names = state.http_hosts().chain(stored.all().map(|((of, name), _)| (*of, name)));
+    let names: BTreeSet<&HostPattern> = names.filter(|(of, _)| *of == org).map(|(_, name)| name).collect();
+    Ok(read.page(names.into_iter().map(|name| {
+        let chosen = stored.chosen(org, name);
+        let wanted = (acme.is_on() && state.needs_acme(org, name)).then(|| acme.wanted(state, org, name));
+        let renewal = wanted.as_ref().map(|wanted| &wanted.renewal);
+        let error = match renewal {
+            Some(renewal) => renewal.failure().map(|failure| failure.message.clone()),
+            None => state.needs_acme(org, name).then(|| ACME_OFF.to_owned()),
+        };
+        let row = CertificateRow {
+            name: name.clone(),
+            state: match chosen {
+                Some(found) if !served.contains(&found.facts().fingerprint) => CertificateState::Unused,
+                chosen => state_of(chosen, now),
+            },
+            certificate: chosen.map(details),
+            last_try: renewal.and_then(|renewal| Some(renewal.last_try.as_ref()?.at)),
+            error,
+            next_try: wanted.as_ref().map(|it| it.renewal.due(it.certificate.as_ref()).max(now)),
+        };
+        (name.to_string(), row)
+    })))
+}
+
+/// The state of a host of a route.
+pub(crate) fn state_of(chosen: Option<&Stored>, now: Timestamp) -> CertificateState {
+    match chosen.map(|found| Age::of(found.facts(), now)) {
+        None => CertificateState::Missing,
+        Some(Age::Valid) => CertificateState::Valid,
+        Some(Age::Expiring) => CertificateState::Expiring,
+        Some(Age::Expired) => CertificateState::Expired,
+    }
+}
+
+fn details(stored: &Stored) -> CertificateDetails {
+    let facts = stored.facts().clone();
+    CertificateDetails {
+        fingerprint: facts.fingerprint,
+        uploaded: stored.is_uploaded,
+        names: facts.names,
+        issuer: facts.issuer,
+        not_before: facts.not_before,
+        not_after: facts.not_after,
+    }
+}
+
+/// `POST …/certificates`
+pub(crate) async fn upload(write: Write<CertificateRequest>, org: OrgId) -> Result<Command> {
+    let (core, CertificateRequest { chain, key }) = (&write.http.core, &write.body);
+    let read = acme::check_upload(chain.reveal(), key.reveal(), core.now());
+    let read = read.map_err(|error| refused(Code::InvalidValue, error.to_string()))?;
+    let certificate = seal(core, org, read).await.map_err(Problem::from)?;
+    Ok(Command::Certificate(CertificateCommand::Upload { org, certificate }))
+}
+
+/// `POST …/certificates/{host}/renew`
+pub(crate) async fn renew(write: Write, org: OrgId) -> Result<Command> {
+    let host = host_of(&write.path)?;
+    if !write.http.acme.is_on() {
+        return Err(refused(Code::Conflict, ACME_OFF));
+    }
+    Ok(Command::Certificate(CertificateCommand::Renew { org, host }))
+}
+
+/// `POST …/certificates/{host}/delete`
+pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
+    let (state, host) = (&write.state, host_of(&write.path)?);
+    let found = state.certificates.chosen(org, &host);
+    let facts = found.ok_or_else(|| missing(format_args!("a certificate for {host}")))?.facts();
+    let fingerprint = facts.fingerprint.clone();
+    let served =
+        state.served().filter(|(of, _, found)| *of == org && found.facts().fingerprint == fingerprint);
+    let served: Vec<&HostPattern> = served.map(|(_, host, _)| host).collect();
+    let then = match write.http.acme.is_on() {
+        true => "without another certificate HTTPS fails there until the CA has issued one",
+        false => "without another certificate HTTPS fails there until you upload one",
+    };
+    let effect = match served.as_slice() {
+        [] => "no route uses it".to_owned(),
+        [one] => format!("edges stop serving it for {one}; {then}"),
+        [first, more @ ..] => {
+            format!("edges stop serving it for {first} and {} more hosts; {then}", more.len())
+        }
+    };
+    let shown = Shown {
+        will: vec![
+            format!(
+                "{host}: the certificate of {}, valid until {}, is deleted",
+                facts.issuer, facts.not_after
+            ),
+            effect,
+        ],
+        irreversible: vec![format!(
+            "{host}: its private key cannot be read again; the certificate is not revoked"
+        )],
+        state: serde_json::json!({ "certificate": fingerprint, "hosts": served.len() }),
+        ..Shown::default()
+    };
+    let command =
+        move |confirmed| Command::Certificate(CertificateCommand::Delete { org, fingerprint, confirmed });
+    Ok(GuardedAction::new(format!("certs delete {host}"), Ok(shown), command))
+}
+
+fn host_of(path: &PathParams) -> Result<HostPattern> {
+    let host = &path["host"];
+    host.parse().map_err(|_| missing(format_args!("host {host}")))
+}
+
+/// `GET /v1/node/certificates`
+pub(crate) async fn of_node(
+    State(http): State<Http>,
+    caller: Caller,
+    Query(query): Query<NodeCertificatesQuery>,
+    request: RawRequest,
+) -> Result<Response> {
+    let (node, state) = (caller.node()?, http.core.state());
+    check_role(&state, node, NodeRole::Edge)?;
+    let asked: BTreeSet<&str> = query.fingerprints.split_terminator(',').collect();
+    if asked.len() > limits::CERTIFICATES_FETCHED {
+        let why = format!("at most {} certificates can be fetched at once", limits::CERTIFICATES_FETCHED);
+        return Err(refused(Code::InvalidRequest, why));
+    }
+    // The plan of a disabled node is empty.
+    let has_plan = state.nodes.get(&node).is_some_and(|found| found.state != NodeState::Disabled);
+    let planned = state.served().map(|(org, _, found)| (found.facts().fingerprint.as_str(), (org, found)));
+    let planned: BTreeMap<_, _> = planned.filter(|(print, _)| has_plan && asked.contains(print)).collect();
+    let opened = async {
+        let mut certificates = Vec::new();
+        for (org, found) in planned.values() {
+            certificates.push(open(&http.core, *org, &found.certificate).await?);
+        }
+        Ok::<_, KeyError>(certificates)
+    };
+    let opened = opened.await;
+    // This server may be behind the plan of the edge, or lack the master key.
+    if (opened.is_err() || planned.len() < asked.len())
+        && !http.core.leads()
+        && let Some(answer) = forwarding::instead(&http, &request).await
+    {
+        return Ok(answer);
+    }
+    let certificates = opened.map_err(Problem::from)?;
+    Ok(Versioned::new(state.head, NodeCertificates { certificates }).into_response())
+}
+
+/// What a private key is encrypted for. No registry has a name with a space.
+fn place(fingerprint: &Digest) -> String {
+    format!("certificate {fingerprint}")
+}
+
+async fn seal(
+    core: &Core,
+    org: OrgId,
+    read: acme::Certificate,
+) -> std::result::Result<Arc<Certificate>, KeyError> {
+    let acme::Certificate { facts, pem } = read;
+    let sealed = core.encrypt_password((org, &place(&facts.fingerprint)), &pem.key).await?;
+    Ok(Arc::new(Certificate { facts, chain: pem.chain, sealed }))
+}
+
+async fn open(core: &Core, org: OrgId, stored: &Certificate) -> std::result::Result<CertifiedKey, KeyError> {
+    let fingerprint = stored.facts.fingerprint.clone();
+    let key = core.decrypt_password((org, &place(&fingerprint)), &stored.sealed).await?;
+    Ok(CertifiedKey { fingerprint, chain: stored.chain.clone(), key })
+}

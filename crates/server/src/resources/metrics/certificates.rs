@@ -1,0 +1,26 @@
+//! Certificates of the hosts of HTTP routes. From the log, so that all members report the same.
+
+use super::Page;
+use crate::{http::Shared, resources::certificates::state_of};
+use api::CertificateState;
+
+pub(crate) fn figures(http: &Shared, page: &mut Page) {
+    let (state, now) = (http.core.state(), http.core.now());
+    let stored = &state.certificates;
+    let states: Vec<_> =
+        state.http_hosts().map(|(org, host)| state_of(stored.chosen(org, host), now)).collect();
+    let counted = CertificateState::ALL.into_iter().filter(|state| *state != CertificateState::Unused);
+    let counts = counted.map(|state| (state.as_str(), states.iter().filter(|is| **is == state).count()));
+    let help = "Hosts of HTTP routes, by the state of their certificate.";
+    page.by(("certificate_hosts", "gauge", help), "state", counts);
+    let first = state.served().map(|(.., found)| found.facts().not_after).min();
+    let left = first.map_or("+Inf".to_owned(), |end| (end.since(now).as_ms() / 1000).to_string());
+    page.gauge(
+        "certificate_left_seconds",
+        "Until the first served certificate expires; +Inf if there is none.",
+        left,
+    );
+    let failed = stored.renewals.iter().filter(|(_, renewal)| renewal.failure().is_some());
+    let failing = failed.filter(|((org, host), _)| http.acme.is_on() && state.needs_acme(*org, host)).count();
+    page.gauge("certificate_orders_failing", "Hosts whose last order has failed.", failing);
+}
