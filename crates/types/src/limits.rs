@@ -2,11 +2,13 @@
 
 mod access_log;
 mod acme;
+mod certificates;
 mod host;
 mod http;
 
 pub use access_log::*;
 pub use acme::*;
+pub use certificates::*;
 pub use host::*;
 pub use http::*;
 

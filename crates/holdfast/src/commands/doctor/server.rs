@@ -5,7 +5,10 @@ use crate::{
     context::Context,
     output::{ago, span},
 };
-use api::{BackupStatus, ClientError, ClusterStatus, Code, NodeRow, RouteRow, ViewRow, Whoami, routes};
+use api::{
+    BackupStatus, CertificateRow, CertificateState, ClientError, ClusterStatus, Code, NodeRow, RouteRow,
+    ViewRow, Whoami, routes,
+};
 use rt::Clock as _;
 use std::collections::BTreeSet;
 use types::{DurationMs, Timestamp, limits};
@@ -58,6 +61,8 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
         Err(error) if error.code() == Some(Code::NotFound) => {}
         rows => findings.extend(permitted("routes", rows, |rows| app_routes(&rows))),
     }
+    let rows = client.rows(routes::CERTIFICATES, &[&context.org]).await;
+    findings.extend(permitted("certificates", rows, |rows| certificates(&rows, now)));
     findings
 }
 
@@ -143,6 +148,26 @@ fn backups(status: Option<&BackupStatus>) -> Finding {
     let age = DurationMs::from_ms(last.age_ms);
     let what = format!("the last one has event {} and is {} old", last.event, span(age));
     Finding::judge("backups", age > BACKUP_OLD, what, next)
+}
+
+fn certificates(rows: &[CertificateRow], now: Timestamp) -> Vec<Finding> {
+    let finding = |row: &CertificateRow| {
+        let left = row.certificate.as_ref().map(|found| span(found.not_after.since(now).roughly()));
+        let what = match row.state {
+            CertificateState::Missing => "has no certificate".to_owned(),
+            CertificateState::Expired => "has a certificate that has expired".to_owned(),
+            CertificateState::Expiring => format!("has a certificate that expires in {}", left?),
+            CertificateState::Valid if row.error.is_some() => format!("is not renewed, with {} left", left?),
+            CertificateState::Valid | CertificateState::Unused => return None,
+        };
+        let why = row.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        Some(Finding::attention("certificates", format!("{} {what}{why}", row.name), "holdfast certs"))
+    };
+    let findings: Vec<Finding> = rows.iter().filter_map(finding).collect();
+    match findings.is_empty() && !rows.is_empty() {
+        true => vec![Finding::ok("certificates", format!("{} names, none expires soon", rows.len()))],
+        false => findings,
+    }
 }
 
 fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {
