@@ -19,17 +19,17 @@ pub struct RouteRow {
     pub process: Name,
     /// The process's port.
     pub port: Name,
-    /// How connections find it.
+    /// How connections are matched to it.
     pub mode: RouteMode,
     /// For `tls`: the server name.
     pub host: Option<HostName>,
     /// For `tcp`: the port that edges listen on.
     pub listen: Option<u16>,
-    /// Where it is in its life.
+    /// Its lifecycle state.
     pub state: String,
-    /// Who may take its connections now.
+    /// The backends that currently accept its connections.
     pub backends: Vec<BackendRow>,
-    /// Why edges do not listen for it, if some do not.
+    /// Why some edges do not listen for it, if any do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }

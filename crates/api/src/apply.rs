@@ -10,18 +10,18 @@ use types::{
 };
 use utoipa::ToSchema;
 
-/// Bring an environment to a manifest. With `?plan=true` nothing is written.
+/// Apply a manifest to an environment. With `?plan=true` nothing is written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApplyRequest {
-    /// The environment; made if it is not there.
+    /// The environment; created if it does not exist.
     pub env: Name,
-    /// What is wanted.
+    /// The desired state.
     pub manifest: Manifest,
-    /// Ports that routes take though another program listens there now: when that ends they have its place.
+    /// Ports to claim although another program listens on them. The route gets each port when that program releases it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub take_ports: BTreeSet<u16>,
-    /// The image that a plan showed: it is deployed, also if its tag has moved since.
+    /// The image digest from a plan. This image is deployed even if its tag has moved since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<Digest>,
 }
@@ -29,7 +29,7 @@ pub struct ApplyRequest {
 /// Whether an apply is only planned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanQuery {
-    /// Answer what would change, and write nothing.
+    /// Return the changes without writing anything.
     #[serde(default)]
     pub plan: bool,
 }
@@ -37,61 +37,60 @@ pub struct PlanQuery {
 /// What an apply would do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlanAnswer {
-    /// What differs from what is declared now, in the order of the manifest. Empty: nothing to do.
+    /// Differences from the current declaration, in manifest order. Empty if there is nothing to do.
     pub changes: Vec<Difference>,
     /// The image as it would be pinned.
     pub image: PinnedImage,
-    /// Whether a release of exactly this content is there already.
+    /// Whether a release with identical content already exists.
     pub release_exists: bool,
-    /// The deploy under way, if there is one. With no changes, it is one of exactly this content.
+    /// The deploy in progress, if any. If there are no changes, it deploys exactly this content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolling: Option<DeployId>,
     /// Ports that another program listens on: the apply is refused unless its request names them in `take_ports`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports_in_use: BTreeSet<u16>,
-    /// What a person should know before saying yes.
+    /// Warnings to show before asking for confirmation.
     pub warnings: Vec<String>,
 }
 
-/// One difference between what is declared and what would be.
+/// One difference between the current and the new declaration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Difference {
-    /// Where, as keys joined by dots.
+    /// The path of the field, as keys joined by dots.
     pub path: String,
-    /// What is there now; absent if nothing is.
+    /// The current value, if any.
     pub before: Option<String>,
-    /// What would be there; absent if nothing would.
+    /// The new value, if any.
     pub after: Option<String>,
 }
 
-/// What became of a write. The same request id gets the same receipt, however often it is sent;
-/// only a secret is given once.
+/// The result of a write. Repeating a request id returns the same receipt, except that a secret is returned only once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Receipt {
-    /// The request.
+    /// The request id.
     pub request_id: RequestId,
-    /// What became of it.
+    /// The outcome.
     pub outcome: Outcome,
     /// The last event it caused or, if it changed nothing, the event the answer reflects.
     pub event: EventId,
     /// Every event it caused.
     pub events: Vec<EventSummary>,
-    /// What those events made.
+    /// The objects that the write created or changed.
     pub result: ResultBody,
 }
 
 /// An event in one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventSummary {
-    /// Its place in the order.
+    /// Its sequence number.
     pub id: EventId,
     /// Its kind, as in `deploy.started`.
     pub kind: String,
-    /// What it is about, as an id.
+    /// The id of its subject.
     pub subject: String,
 }
 
-/// What a write made or touched. Only what applies is there.
+/// The objects that a write created or changed. Fields that do not apply are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ResultBody {
     /// The app.
@@ -118,19 +117,19 @@ pub struct ResultBody {
     /// The token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<TokenId>,
-    /// The token's secret: given in the first answer and never again.
+    /// The token's secret. Returned in the first response only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// The namespace of configuration.
+    /// The configuration namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<NamespaceId>,
-    /// The change of configuration.
+    /// The configuration change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeId>,
-    /// The release of the namespace that it made.
+    /// The namespace release that it created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_release: Option<u32>,
-    /// Why nothing changed, where nothing did.
+    /// Why nothing changed, if the write had no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchanged: Option<String>,
 }

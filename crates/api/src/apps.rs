@@ -14,7 +14,7 @@ pub struct AppRow {
     pub org: Name,
     /// Its name.
     pub name: Name,
-    /// When it was made.
+    /// When it was created.
     pub created: Timestamp,
     /// Its environments.
     pub envs: Vec<Name>,

@@ -1,4 +1,4 @@
-//! The audit: what anybody attempted, and what came of it.
+//! The audit log: attempted operations and their outcomes.
 
 use crate::{Client, ClientError, Outcome, routes};
 use futures_util::{Stream, StreamExt};
@@ -6,25 +6,25 @@ use serde::{Deserialize, Serialize};
 use types::{Epoch, EventId, NodeId, RequestId, Timestamp};
 use utoipa::ToSchema;
 
-/// What an audit row tells of.
+/// The type of an audit row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AuditType {
-    /// A guarded act was confirmed and is about to run; what became of it is in the log, or in a later row.
+    /// A guarded act was confirmed and is about to run. Its outcome is in the log or in a later row.
     Confirmed,
-    /// A rule said no, or a confirmation was not valid; nothing was tried.
+    /// A rule refused the request, or its confirmation was invalid. Nothing was executed.
     Refused,
-    /// Whoever asked was not let in or may not do this, or an invariant forbids it.
+    /// Authentication or authorization failed, or an invariant forbids the request.
     Denied,
-    /// It was done.
+    /// The request was executed.
     Executed,
-    /// It was begun, and failed or is in doubt.
+    /// The request started, and failed or has an unknown outcome.
     Failed,
-    /// It was explained and never confirmed, or whoever asked hung up before there was an outcome.
+    /// The request was explained but never confirmed, or the caller disconnected before there was an outcome.
     Abandoned,
-    /// So many more of one source that were only counted.
+    /// Further attempts from one source that were only counted.
     More,
-    /// So many that could not be written when they happened.
+    /// A count of attempts that could not be recorded when they happened.
     Lost,
 }
 
@@ -41,7 +41,7 @@ impl AuditType {
         Self::Lost,
     ];
 
-    /// The word on the wire.
+    /// Its name in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Confirmed => "confirmed",
@@ -64,28 +64,28 @@ impl std::str::FromStr for AuditType {
     }
 }
 
-/// A word that is no type of audit rows.
+/// An unknown audit row type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is none of confirmed, refused, denied, executed, failed, abandoned, more and lost")]
 pub struct UnknownAuditType(pub String);
 
-/// What was asked for.
+/// The audited request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditRequest {
-    /// Its id, if it named one.
+    /// Its request id, if it had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<RequestId>,
-    /// The method of HTTP; none of a command that ran without a server.
+    /// The HTTP method; empty for a command that ran without a server.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub method: String,
     /// The path with its query, or the command line; secrets in it are redacted.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub path: String,
-    /// What it said, with secrets replaced by `[redacted]`; text if it was cut.
+    /// The body, with secrets replaced by `[redacted]`; a string if it was truncated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<serde_json::Value>,
-    /// What is missing of the body, and why.
+    /// What was omitted from the body, and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<String>,
 }
@@ -105,75 +105,75 @@ pub struct AuditConfirmation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditMore {
-    /// How many.
+    /// The number of attempts.
     pub count: u64,
-    /// The first of them.
+    /// The time of the first attempt.
     pub from: Timestamp,
-    /// The last of them.
+    /// The time of the last attempt.
     pub until: Timestamp,
 }
 
-/// One attempt: of the log if it was executed there, else of a member's journal.
+/// One attempt. It comes from the log if it was executed there, otherwise from a member's journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditRow {
-    /// When, by the clock of whoever wrote it.
+    /// The time, by the clock of the server that recorded it.
     pub at: Timestamp,
-    /// What it tells of.
+    /// The row type.
     #[serde(rename = "type")]
     pub kind: AuditType,
     /// Who attempted it.
     pub actor: String,
-    /// From where, as far as that is known.
+    /// The source address, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
-    /// The member in whose journal it stands; none if it stands in the log.
+    /// The member whose journal holds the row; absent for rows from the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// Its line in that journal, or its event.
+    /// Its line number in that journal, or its event number.
     pub seq: u64,
-    /// The authority that this member knew of.
+    /// The epoch known to that member.
     pub epoch: Epoch,
     /// The last event that this member had seen.
     pub last_event: EventId,
     /// The act and its target, or the kinds of the events that it caused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<String>,
-    /// What was asked.
+    /// The request.
     pub request: AuditRequest,
     /// How it was confirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmation: Option<AuditConfirmation>,
-    /// The problem's code, if it met one.
+    /// The problem code, if there was a problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// What became of it, as far as was known then.
+    /// The outcome, as known at the time.
     pub outcome: Outcome,
-    /// Why: the reason given, or the rule that said no.
+    /// The reason given, or the rule that refused the request.
     pub reason: String,
-    /// How many it stands for, if they were only counted.
+    /// The attempts that this row stands for, if they were only counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub more: Option<AuditMore>,
 }
 
-/// Which rows.
+/// Filters and paging for the audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditQuery {
-    /// Go on behind this cursor; without one, from the beginning.
+    /// Continue after this cursor. By default, start at the beginning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// Without a cursor: begin so many rows before the end.
+    /// Without a cursor: start this many rows before the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<usize>,
-    /// At most this many in a page.
+    /// The maximum number of rows in a page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// Only of this actor, as rows name it.
+    /// Only rows of this actor, as named in rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
-    /// Only of this type.
+    /// Only rows of this type.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<AuditType>,
-    /// Only with this outcome.
+    /// Only rows with this outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
     /// Only from this time on, in milliseconds since 1970.
@@ -181,39 +181,39 @@ pub struct AuditQuery {
     pub since: Option<Timestamp>,
 }
 
-/// How it is with one member's journal.
+/// The status of one member's journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditJournal {
-    /// The member; none of a server that has no members.
+    /// The member; absent for a standalone server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// What people call it.
+    /// The member's name.
     pub name: String,
-    /// Why it could not be read; none if it was.
+    /// Why the journal could not be read; absent if it was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unread: Option<String>,
-    /// When what is shown of it was read; none if nothing of it is shown.
+    /// When its rows were read; absent if none are shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<Timestamp>,
-    /// Its last line then.
+    /// Its last line number at that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_line: Option<u64>,
 }
 
-/// One page of the audit.
+/// One page of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditPage {
-    /// In order of the last event seen, the member, and its line.
+    /// Rows, ordered by last event seen, member and line number.
     pub rows: Vec<AuditRow>,
-    /// Where to go on.
+    /// The cursor to continue from.
     pub cursor: String,
-    /// Whether there is more already.
+    /// Whether more rows are available now.
     pub more: bool,
-    /// Of the last rows: only so many lines and events were looked at, and earlier ones may fit too. Reading from
-    /// the beginning looks at all.
+    /// With `last`: the scan reached its limit, so earlier rows may match too. Reading from the beginning scans all
+    /// rows.
     #[serde(default)]
     pub earlier: bool,
-    /// Every member's journal, also of those that could not be read.
+    /// The journals of all members, including unreadable ones.
     pub journals: Vec<AuditJournal>,
 }
 
@@ -223,40 +223,40 @@ pub struct AuditPage {
 pub enum AuditNews {
     /// A row.
     Row(Box<AuditRow>),
-    /// How it is with the journals from here on.
+    /// The status of the journals from this point on.
     Journals(Vec<AuditJournal>),
 }
 
-/// One member's journal, held against its chain.
+/// The result of verifying the hash chain of one member's journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditVerified {
-    /// The member; none of a server that has no members.
+    /// The member; absent for a standalone server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// What people call it.
+    /// The member's name.
     pub name: String,
-    /// Its first line that is there; none if it could not be verified.
+    /// The first retained line; absent if the journal could not be verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first: Option<u64>,
     /// Its last line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<u64>,
-    /// The chain after its last line, in hexadecimal.
+    /// The chain hash after the last line, in hexadecimal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head: Option<String>,
-    /// What differs from the chain, and where first.
+    /// The first mismatch with the chain, and its position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub differs: Option<String>,
     /// Why it could not be verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unread: Option<String>,
-    /// The event that removed this member, of which nobody asks any more.
+    /// The event that removed this member. Removed members are not queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed: Option<EventId>,
 }
 
 impl Client {
-    /// The same as it comes, for as long as the connection holds; each with the cursor to go on from.
+    /// Streams audit rows until the connection ends, each with the cursor to resume from.
     pub async fn audit_stream(
         &self,
         query: &AuditQuery,

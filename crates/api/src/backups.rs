@@ -1,29 +1,28 @@
-//! Backups that the server makes by itself.
+//! Automatic backups.
 
 use serde::{Deserialize, Serialize};
 use types::{EventId, Timestamp};
 use utoipa::ToSchema;
 
-/// How it is with backups of the log: what the log says of them, and what the member that makes them
-/// says besides. What is not known is not there.
+/// The status of backups, from the log and from the member that makes them. Unknown fields are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupStatus {
-    /// Where the member that leads sends them; absent if it was not told to make any.
+    /// The leader's backup destination; absent if backups are not configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<String>,
-    /// The last one that was made and read back.
+    /// The last backup that was written and read back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<BackupRow>,
-    /// The last drill that restored and folded one.
+    /// The last drill that restored and replayed a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<BackupRow>,
-    /// How far the log is archived; absent if it is not, or not yet.
+    /// The progress of log archiving; absent if it is off or has not started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveRow>,
-    /// What is under way: `backup`, `prune` or `drill`.
+    /// The step in progress: `backup`, `prune` or `drill`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub busy: Option<String>,
-    /// The last failure of each step, those that go on among them.
+    /// The last failure of each step, including ongoing failures.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<BackupFailure>,
 }
@@ -33,9 +32,9 @@ pub struct BackupStatus {
 pub struct BackupRow {
     /// The backup's name in the store.
     pub id: String,
-    /// The last event it has, or that was restored.
+    /// The last event that it contains or restored.
     pub event: EventId,
-    /// When it was noted in the log.
+    /// When it was recorded in the log.
     pub at: Timestamp,
     /// Milliseconds since then.
     pub age_ms: u64,
@@ -46,32 +45,32 @@ pub struct BackupRow {
 pub struct ArchiveRow {
     /// The last event that is archived.
     pub event: EventId,
-    /// Events of the log that are not.
+    /// The number of events not archived yet.
     pub behind_events: u64,
-    /// Milliseconds since nothing was missing: what was acknowledged before is archived.
+    /// Milliseconds since the archive was last complete. All writes acknowledged before then are archived.
     pub age_ms: u64,
 }
 
-/// A step of the backups failed.
+/// A failed backup step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupFailure {
-    /// Which: `backup`, `archive`, `prune` or `drill`.
+    /// The step: `backup`, `archive`, `prune` or `drill`.
     pub step: String,
-    /// Why.
+    /// The error.
     pub why: String,
-    /// When; the last time, if it still fails.
+    /// The time of the latest failure.
     pub at: Timestamp,
-    /// Whether it still fails; it is tried again.
+    /// Whether it is still failing and being retried.
     pub goes_on: bool,
 }
 
-/// A backup was asked for. It is made beside everything else: the status says when it is done.
+/// A backup was requested. It runs in the background; the backup status shows when it is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupAsked {
-    /// Always *executed*: it was asked for.
+    /// Always *executed*: the request was accepted.
     pub outcome: crate::Outcome,
-    /// The backup will have this event.
+    /// The backup will include this event.
     pub event: EventId,
-    /// When it was asked for, by the clock of the server.
+    /// When it was requested, by the server's clock.
     pub at: Timestamp,
 }

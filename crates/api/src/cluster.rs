@@ -1,4 +1,4 @@
-//! The cluster: who is a member and how far each is, and the acts on it.
+//! The cluster: its members, their replication progress, and operations on it.
 
 use crate::{BackupStatus, Outcome};
 use serde::{Deserialize, Serialize};
@@ -8,58 +8,57 @@ use types::{
 };
 use utoipa::ToSchema;
 
-/// Who may take authority without being told to.
+/// The failover mode: which members may become leader without an operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Failover {
-    /// Every voter that does not hear a leader.
+    /// Any voter that loses contact with the leader.
     #[default]
     Automatic,
-    /// Only the node that the last epoch names; any other waits for an operator.
+    /// Only the member named by the last epoch; others wait for an operator.
     Operator,
 }
 
-/// The cluster, as the node that answers knows it.
+/// The cluster status, as known to the responding member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterStatus {
     /// The identity of the log.
     pub cluster: String,
-    /// The fingerprint of its certificate authority, by which all members are known: what follows `#` in
-    /// the URL of a member that serves over TLS.
+    /// The fingerprint of the cluster's certificate authority. It follows `#` in the URL of a member that serves TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// The node that answers.
+    /// The responding member.
     pub own: NodeId,
-    /// Who may take authority without being told to.
+    /// The failover mode.
     pub failover: Failover,
-    /// The node that leads, as far as this one knows.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
     /// The last epoch that is committed here.
     pub epoch: Epoch,
     /// The newest term seen here.
     pub term: Term,
-    /// Whether a majority was heard lately: by this node if it leads, otherwise by its leader.
+    /// Whether the leader was recently in contact with a majority.
     pub quorum: bool,
     /// The last event that is committed here.
     pub head: EventId,
-    /// Its members, in the order of their names.
+    /// The members, ordered by name.
     pub members: Vec<MemberRow>,
-    /// The last connection between members that was refused here.
+    /// The last peer connection that this member refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<PeerRefused>,
-    /// How it is with backups; absent where there never was one.
+    /// The backup status; absent if there has never been a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
-    /// Nodes that hold a plan which this log never made: nothing is pushed to them until that is
-    /// adopted. Known to the member that leads.
+    /// Nodes that hold a plan which this log did not produce. They get no new plans until they are adopted. Reported by
+    /// the leader only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apart: Vec<ApartRow>,
 }
 
-/// A node that holds a plan which the server's log never made, and what an adoption would do there.
+/// A node that holds a plan which this log did not produce, and the effect of adopting it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ApartRow {
-    /// Which node.
+    /// The node.
     pub node: NodeId,
     /// Its name.
     pub name: Name,
@@ -69,31 +68,31 @@ pub struct ApartRow {
     pub holds: Held,
     /// The newest plan that this log has for it.
     pub here: Held,
-    /// Why the one is none of this log's.
+    /// Why the node's plan does not belong to this log.
     pub why: String,
-    /// Instances that run there and that this log does not know, or wants stopped: an adoption stops
-    /// them. Of agents that have said what runs.
+    /// Running instances that this log does not know or wants stopped; adoption stops them. Only for agents that have
+    /// reported their instances.
     pub stops: Vec<InstanceId>,
-    /// Instances that this log wants there and that do not run: an adoption starts them.
+    /// Desired instances that are not running; adoption starts them.
     pub starts: Vec<InstanceId>,
-    /// Instances that run there and go on untouched.
+    /// Running instances that adoption leaves alone.
     pub keeps: Vec<InstanceId>,
 }
 
-/// A member, as the node that answers last heard of it. What is not known is not there.
+/// A member, as last seen by the responding member. Unknown fields are absent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberRow {
-    /// Its id, never used twice.
+    /// Its id, never reused.
     pub node: NodeId,
     /// Its name.
     pub name: Name,
     /// Where other members reach it: `host:port`.
     pub peer: String,
-    /// The URL of its API; empty if people cannot reach it.
+    /// The URL of its API; empty if clients cannot reach it.
     pub api: String,
-    /// Whether it decides with the others, or only reads along.
+    /// Whether it is a voter rather than a learner.
     pub votes: bool,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leads: bool,
     /// The last epoch committed there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -104,13 +103,13 @@ pub struct MemberRow {
     /// The last entry that is durable there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<Index>,
-    /// Events it is behind the leader.
+    /// How many events it is behind the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_events: Option<u64>,
-    /// Milliseconds since anything was heard of it.
+    /// Milliseconds since the last contact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heard_ms: Option<u64>,
-    /// Bytes that are free where it keeps its log.
+    /// Free bytes on the disk of its log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_free: Option<ByteSize>,
     /// The event of its newest snapshot.
@@ -119,51 +118,50 @@ pub struct MemberRow {
     /// The age of its newest snapshot in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_age_ms: Option<u64>,
-    /// How far its clock is ahead of what a majority of the members' clocks says, in milliseconds; less than 0 if it
-    /// is behind.
+    /// The offset of its clock from that of the majority, in milliseconds; negative if it is behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_ahead_ms: Option<i64>,
-    /// Whether it refuses to sequence until it learns a higher epoch.
+    /// Whether it is fenced: it sequences no writes until it learns of a higher epoch.
     #[serde(default)]
     pub fenced: bool,
     /// Whether it refuses writes for lack of space.
     #[serde(default)]
     pub short_of_space: bool,
-    /// Files of entries that it had and that were never committed.
+    /// Files with its truncated entries, which were never committed.
     #[serde(default)]
     pub aside: Vec<String>,
-    /// What is wrong with it, in words.
+    /// A description of its problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
 
-/// A connection between members that was refused.
+/// A refused peer connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PeerRefused {
-    /// Where it came from, and who it said it was.
+    /// Its source address and claimed identity.
     pub from: String,
-    /// Why.
+    /// Why it was refused.
     pub why: String,
-    /// When, by the clock of the node that refused.
+    /// The time, by the clock of the refusing member.
     pub at: Timestamp,
 }
 
-/// Make a secret that admits one member.
+/// Create a join token for one cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MemberJoinRequest {
-    /// How long it may be used.
+    /// How long it is valid.
     pub expires_in: DurationMs,
 }
 
-/// A secret that admits one member, once. It is in this answer and in no other.
+/// A single-use join token for a cluster member. It is returned only once.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberJoinSecret {
     /// Always *executed*.
     pub outcome: Outcome,
-    /// What the machine that joins is given.
+    /// The secret to pass to the joining server.
     pub secret: String,
-    /// When it ends by itself.
+    /// When it expires.
     pub expires: Timestamp,
 }
 
@@ -178,43 +176,43 @@ impl std::fmt::Debug for MemberJoinSecret {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterActRequest {
-    /// The member it is about, by name or id; absent means the one that is asked.
+    /// The target member, by name or id. Defaults to the contacted member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Why; goes into the log with the act.
+    /// The reason, recorded in the log.
     #[serde(default)]
     pub reason: String,
-    /// What the explanation asks to be typed, for each invariant that the act overrides.
+    /// The acknowledgement text from the explanation, for each invariant that the act overrides.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acknowledge: Vec<String>,
 }
 
-/// A guarded act that was done.
+/// The result of a guarded act.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ActDone {
     /// Always *executed*.
     pub outcome: Outcome,
-    /// What was done, in words.
+    /// A description of what was done.
     pub done: String,
-    /// The epoch that it opened.
+    /// The epoch that it started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Epoch>,
     /// The event that records it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<EventId>,
-    /// How long no node took writes, in milliseconds.
+    /// How long writes were unavailable, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap_ms: Option<u64>,
 }
 
 impl ActDone {
-    /// An act that was done, in words; what else is known of it is added.
+    /// An executed act with only its description set.
     pub fn executed(done: impl Into<String>) -> Self {
         Self { outcome: Outcome::Executed, done: done.into(), epoch: None, event: None, gap_ms: None }
     }
 }
 
-/// A snapshot that was made on demand.
+/// A snapshot taken on demand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SnapshotDone {
     /// Always *executed*.

@@ -1,46 +1,45 @@
 //! Guarded acts: explained first, then confirmed, then run.
 //!
-//! `POST path?explain` with the whole body answers with an [`Explained`] and its token; the same call
-//! with that token in [`routes::CONFIRM`](crate::routes::CONFIRM) runs the act. The token is bound to
-//! who asked, to the request (only `acknowledge` may be added to its body), and to the state that was
-//! shown.
+//! `POST path?explain` with the whole body answers with an [`Explained`] and its token; the same call with that token
+//! in [`routes::CONFIRM`](crate::routes::CONFIRM) runs the act. The token is bound to the caller, to the request (only
+//! `acknowledge` may be added to its body), and to the state that was shown.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// What exactly a guarded act will do, and the token that runs it.
+/// The effects of a guarded act, and its confirmation token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explained {
     /// The act and its target, as in `cluster promote three`.
     pub act: String,
     /// What will happen, in order.
     pub will: Vec<String>,
-    /// What it touches.
+    /// The affected objects.
     pub touches: Vec<String>,
-    /// What of it cannot be undone.
+    /// The effects that cannot be undone.
     pub irreversible: Vec<String>,
-    /// The invariants that hold, and what proves each.
+    /// The invariants that hold, each with its proof.
     pub invariants: Vec<Proof>,
     /// The invariants that do not hold or are not proven, each to be acknowledged.
     pub overrides: Vec<Override>,
-    /// What the server knows and bases this on: an object, or an array of objects (rows).
+    /// The facts that the explanation is based on: an object, or an array of objects (rows).
     #[schema(value_type = Object)]
     pub facts: serde_json::Value,
-    /// To be sent with the same call, once; empty where nothing has to be confirmed, because nothing is
-    /// lost: the same call without a token runs it.
+    /// The single-use token to send with the same call. Empty if nothing is lost by the act; it then runs without a
+    /// token.
     pub token: String,
-    /// How long the token lives from now on, in milliseconds.
+    /// The remaining lifetime of the token, in milliseconds.
     pub expires_ms: u64,
 }
 
-/// A guarded act on what its path names.
+/// A guarded act on the resource in the path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ActRequest {
-    /// Why; goes into the log with the act.
+    /// The reason, recorded in the log.
     #[serde(default)]
     pub reason: String,
-    /// What the explanation asks to be typed, for each invariant that the act overrides.
+    /// The acknowledgement text from the explanation, for each invariant that the act overrides.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acknowledge: Vec<String>,
 }
@@ -50,7 +49,7 @@ pub struct ActRequest {
 pub struct Proof {
     /// Its name.
     pub name: String,
-    /// What proves it here.
+    /// The evidence for it.
     pub proven_by: String,
 }
 
@@ -59,11 +58,11 @@ pub struct Proof {
 pub struct Override {
     /// Its name.
     pub invariant: String,
-    /// What has to stand in `acknowledge`, letter by letter.
+    /// The exact text to send in `acknowledge`.
     pub type_this: String,
 }
 
-/// Who gives a confirmation, as the client says.
+/// Who confirms, as declared by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ConfirmedBy {
@@ -74,7 +73,7 @@ pub enum ConfirmedBy {
 }
 
 impl ConfirmedBy {
-    /// The word in the header.
+    /// The header value.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Person => "person",
@@ -93,7 +92,7 @@ impl std::str::FromStr for ConfirmedBy {
     }
 }
 
-/// A word that names no kind of confirmation.
+/// An unknown kind of confirmation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not who confirms: person or script")]
 pub struct UnknownConfirmedBy(pub String);

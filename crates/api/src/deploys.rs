@@ -17,19 +17,19 @@ pub struct ReleaseRow {
     pub number: u64,
     /// The image it pins.
     pub image: PinnedImage,
-    /// When it was made.
+    /// When it was created.
     pub created: Timestamp,
-    /// Where it is in its life.
+    /// Its lifecycle state.
     pub state: String,
-    /// Whether the environment is at it or on the way to it.
+    /// Whether the environment runs it or is deploying it.
     pub current: bool,
 }
 
-/// Where a deploy is in its life.
+/// The lifecycle state of a deploy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeployState {
-    /// Decided.
+    /// Accepted.
     Started,
     /// Instances are being replaced.
     Rolling,
@@ -37,17 +37,17 @@ pub enum DeployState {
     Cutover,
     /// Done.
     Succeeded,
-    /// Given up: it says why, and how to go back.
+    /// Failed; see `reason` and `way_back`.
     Failed,
 }
 
 impl DeployState {
-    /// Whether nothing follows.
+    /// Whether the state is final.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed)
     }
 
-    /// The word on the wire.
+    /// Its name in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Started => "started",
@@ -74,7 +74,7 @@ pub struct DeployRow {
     pub kind: String,
     /// The number of its release.
     pub release: u64,
-    /// Where it is in its life.
+    /// Its lifecycle state.
     pub state: DeployState,
     /// When it started.
     pub started: Timestamp,
@@ -84,19 +84,19 @@ pub struct DeployRow {
     pub ended: Option<Timestamp>,
     /// Failures of its instances so far.
     pub failures: u32,
-    /// Failures that end it.
+    /// The number of instance failures at which the deploy fails.
     pub attempts: u32,
     /// Why it failed, what it waits for, or that its instances have crashed since it succeeded.
     pub reason: Option<String>,
-    /// If it failed or its instances crash: what serves, and one command that goes back.
+    /// If it failed or its instances crash: what is serving, and the command to roll back.
     pub way_back: Option<String>,
-    /// How long new instances have to stay ready before it relies on them.
+    /// How long new instances must stay ready to count as stable.
     #[serde(default)]
     pub stable: DurationMs,
-    /// The instance of it that failed last. Its output says more.
+    /// The instance that failed last. Its log has details.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failed: Option<FailedInstance>,
-    /// What has happened so far and what is next, in lines for people.
+    /// Progress so far and the next step, as readable lines.
     pub steps: Vec<String>,
 }
 
@@ -105,23 +105,23 @@ pub struct DeployRow {
 pub struct FailedInstance {
     /// Its id.
     pub id: InstanceId,
-    /// Why.
+    /// The reason.
     pub reason: Reason,
     /// More about the reason.
     pub detail: String,
 }
 
-/// Set how many instances of a process there are.
+/// Set the number of instances of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScaleRequest {
     /// The process.
     pub process: Name,
-    /// How many; 0 stops it.
+    /// The number of instances; 0 stops the process.
     pub replicas: u32,
 }
 
-/// Replace instances by fresh ones of the same release, one at a time.
+/// Replace instances with new ones of the same release, one at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestartRequest {
@@ -130,16 +130,16 @@ pub struct RestartRequest {
     pub process: Option<Name>,
 }
 
-/// Go back to an earlier release.
+/// Roll back to an earlier release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RollbackRequest {
-    /// A release id or number; absent means the one that last succeeded before the present one.
+    /// A release id or number. Defaults to the last successful release before the current one.
     #[serde(default)]
     pub release: Option<String>,
 }
 
-/// Deploy another image with the manifest as it is.
+/// Deploy another image with the current manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeployRequest {

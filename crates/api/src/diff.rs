@@ -1,14 +1,14 @@
-//! What makes one text of another: the fewest lines that are taken out or put in, between those that stay.
+//! A minimal line diff of two texts.
 //!
 //! After Eugene W. Myers, "An O(ND) Difference Algorithm and Its Variations", 1986. A path goes through both texts at
-//! once. `rows[edits][at]` is how many lines of the first text the furthest path with so many edits is past, if of
-//! these `at` lines were taken out and the others put in.
+//! once. `rows[edits][at]` is the number of lines of the first text consumed by the furthest path with `edits` edits,
+//! of which `at` are deletions and the rest insertions.
 
-/// Lines and paths that are looked at. Past it, whatever stands between the first and the last line that differ is
-/// taken out and put in anew.
+/// The work limit, in lines and paths examined. Beyond it, everything between the first and last differing line is
+/// shown as replaced.
 const WORK: usize = 1 << 20;
 
-/// The lines of both texts in their order: ` ` with what stays, `-` with what is taken out, `+` with what is put in.
+/// The lines of both texts in order, marked ` ` if unchanged, `-` if deleted and `+` if inserted.
 pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
     let front = before.iter().zip(after).take_while(|(one, other)| one == other).count();
     let (first, second) = (&before[front..], &after[front..]);
@@ -19,7 +19,7 @@ pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(cha
     all(' ', &before[..front]).chain(middle).chain(all(' ', &before[before.len() - back..])).collect()
 }
 
-/// The shortest way from one to the other; none if that is too much work.
+/// The shortest edit script; none if it exceeds the work limit.
 fn fewest<'a>(before: &'a [String], after: &'a [String]) -> Option<Vec<(char, &'a str)>> {
     let (mut rows, mut work): (Vec<Vec<usize>>, usize) = (Vec::new(), 0);
     let mut is_through = false;
@@ -43,7 +43,7 @@ fn fewest<'a>(before: &'a [String], after: &'a [String]) -> Option<Vec<(char, &'
     Some(traced(&rows, before, after))
 }
 
-/// Where the furthest path comes by its last edit, and whether that put a line in.
+/// Where the last edit of the furthest path ends, and whether it is an insertion.
 fn entered(rows: &[Vec<usize>], edits: usize, at: usize) -> (usize, bool) {
     let last = edits.checked_sub(1).map(|less| rows[less].as_slice()).unwrap_or_default();
     let put_in = last.get(at).map(|past| (*past, true));
@@ -51,7 +51,7 @@ fn entered(rows: &[Vec<usize>], edits: usize, at: usize) -> (usize, bool) {
     put_in.max(taken_out).unwrap_or_default()
 }
 
-/// The path that came through, followed from its end.
+/// Traces the complete path back from its end.
 fn traced<'a>(rows: &[Vec<usize>], before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
     let (mut old, mut new, mut script) = (before.len(), after.len(), Vec::new());
     for edits in (0..rows.len()).rev() {

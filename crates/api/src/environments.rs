@@ -17,11 +17,11 @@ pub struct EnvRow {
     pub app: Name,
     /// Its name.
     pub name: Name,
-    /// The number of the release that it is at or on the way to.
+    /// The number of the release that it runs or is deploying.
     pub release: Option<u64>,
-    /// How the last deploy stands.
+    /// The state of the last deploy.
     pub deploy: Option<DeployState>,
-    /// Instances wanted, over all processes.
+    /// Desired instances of all processes.
     pub desired: u32,
     /// Instances ready.
     pub ready: u32,
@@ -38,7 +38,7 @@ pub struct EnvStatus {
     pub app: Name,
     /// The environment's name.
     pub env: Name,
-    /// The release it is at or on the way to.
+    /// The release that it runs or is deploying.
     pub release: Option<ReleaseRow>,
     /// The last deploy.
     pub deploy: Option<DeployRow>,
@@ -48,9 +48,9 @@ pub struct EnvStatus {
     pub routes: Vec<RouteRow>,
     /// Whether everything is as declared.
     pub converged: bool,
-    /// Why it is not, and what else is not well, in sentences. Empty only if all is well.
+    /// Why it has not converged, and any other problems. Empty only if it is healthy.
     pub why: Vec<String>,
-    /// What to know of instances that run: processes killed for memory, a signal that is not heeded.
+    /// Notes on running instances, such as out-of-memory kills or an ignored signal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// The event this reflects.
@@ -62,47 +62,47 @@ pub struct EnvStatus {
 pub struct ProcessStatus {
     /// Its name.
     pub process: Name,
-    /// Instances wanted.
+    /// Desired instances.
     pub desired: u32,
     /// Instances that exist, in any state but stopped.
     pub placed: u32,
     /// Instances ready.
     pub ready: u32,
-    /// Ready instances that are as the declared release wants them.
+    /// Ready instances that match the declared release.
     pub current: u32,
-    /// Instances on their way to ready.
+    /// Instances that are starting.
     pub starting: u32,
-    /// Instances on their way out.
+    /// Instances that are draining.
     pub draining: u32,
     /// Instances that crashed or failed.
     pub failing: u32,
-    /// Instances that edges send to.
+    /// Instances that edges route to.
     pub routed: u32,
     /// Why it is not as declared.
     pub why: Option<String>,
 }
 
-/// Why something is as it is.
+/// An explanation of the current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
-    /// The whole in one sentence.
+    /// A one-sentence summary.
     pub summary: String,
-    /// Each part.
+    /// One line per subject.
     pub lines: Vec<ExplanationLine>,
 }
 
-/// One thing: what is declared, what is, and why they differ.
+/// The desired and actual state of one subject, and why they differ.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExplanationLine {
-    /// What it is about.
+    /// The subject.
     pub subject: String,
-    /// What is declared.
+    /// The desired state.
     pub desired: String,
-    /// What is.
+    /// The actual state.
     pub actual: String,
     /// Why they differ; empty if they do not.
     pub why: String,
-    /// The event that made it so.
+    /// The event that caused the actual state.
     pub since_event: Option<EventId>,
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use types::{Epoch, EventId, RequestId, Timestamp};
 use utoipa::ToSchema;
 
-/// Which events.
+/// Paging for events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventsQuery {
     /// Only events after this one; 0 is from the first.
@@ -15,7 +15,7 @@ pub struct EventsQuery {
     /// At most this many in a page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// For pages: if there is none yet, wait for one up to the bound of a long poll.
+    /// For pages: wait for an event, up to the long-poll timeout.
     #[serde(default)]
     pub wait: bool,
 }
@@ -25,39 +25,39 @@ pub struct EventsQuery {
 pub struct EventPage {
     /// In order, without gaps.
     pub events: Vec<EventRow>,
-    /// The last event there is.
+    /// The newest event in the log.
     pub head: EventId,
 }
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EventRow {
-    /// Its place in the one order.
+    /// Its sequence number in the log.
     pub id: EventId,
-    /// When it was decided, by the clock of who decided.
+    /// When it was decided, by the leader's clock.
     pub at: Timestamp,
     /// Its kind, as in `deploy.started`.
     pub kind: String,
-    /// The version of the shape of `data`.
+    /// The schema version of `data`.
     pub version: u32,
-    /// What it is about.
+    /// Its subject.
     pub subject: Subject,
     /// Who caused it.
     pub actor: String,
     /// The request that caused it, if a request did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<RequestId>,
-    /// The authority under which it was written.
+    /// The epoch in which it was written.
     pub epoch: Epoch,
     /// The event that led to it, if one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<EventId>,
-    /// What it says.
+    /// Its payload.
     #[schema(value_type = Object)]
     pub data: serde_json::Value,
 }
 
-/// The aggregate that an event belongs to, and its place in that aggregate's own order.
+/// The aggregate that an event belongs to, and the event's sequence number within it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Subject {
     /// The type of aggregate, as in `deploy`.
@@ -70,8 +70,8 @@ pub struct Subject {
 }
 
 impl Client {
-    /// Every event after this one, as it comes. Ends with an error when the stream is lost; open it
-    /// again after the last event taken.
+    /// Streams the events after this one. Ends with an error if the connection is lost; reopen it after the last event
+    /// received.
     pub async fn event_stream(
         &self,
         after: EventId,

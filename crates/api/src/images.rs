@@ -4,31 +4,31 @@ use serde::{Deserialize, Serialize};
 use types::{ByteSize, Digest, Name, Timestamp};
 use utoipa::ToSchema;
 
-/// What images take of a node's disk.
+/// The disk usage of images on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeImages {
     /// The node's name.
     pub node: Name,
-    /// All of it. Layers that several images have count once.
+    /// The total size. Shared layers count once.
     pub disk: ByteSize,
-    /// What of it is only there in case it is needed again: it goes when space is short, or a day after its last use.
+    /// The size of unused images. They are removed when space is short, or a day after their last use.
     pub unused: ByteSize,
-    /// The images, those that would free most first.
+    /// The images, ordered by reclaimable size, largest first.
     pub images: Vec<ImageRow>,
 }
 
 /// An image on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ImageRow {
-    /// What it was fetched by.
+    /// The reference that it was pulled by.
     pub reference: String,
     /// The digest of its manifest.
     pub digest: Digest,
-    /// All of its layers.
+    /// The size of all its layers.
     pub size: ByteSize,
-    /// The layers that no other image on the node has.
+    /// The size of the layers that no other image on the node shares.
     pub own: ByteSize,
-    /// What it is there for.
+    /// Why it is kept.
     pub needed: ImageNeed,
     /// The environments that have instances of it on the node, as `app/env`.
     pub environments: Vec<String>,
@@ -36,14 +36,14 @@ pub struct ImageRow {
     pub used: Timestamp,
 }
 
-/// What an image is on a node for.
+/// Why an image is kept on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageNeed {
     /// Instances run from it.
     Runs,
-    /// An environment may go back to its release.
+    /// An environment may roll back to its release.
     Rollback,
-    /// Nothing any more.
+    /// It is unused.
     Unused,
 }

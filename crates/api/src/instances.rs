@@ -21,22 +21,22 @@ pub struct InstanceRow {
     pub release: u64,
     /// The name of the node it is on.
     pub node: Name,
-    /// Where it is in its life.
+    /// Its lifecycle state.
     pub state: String,
     /// Why it does not run, if it does not.
     pub reason: Option<Reason>,
     /// More about the reason.
     pub detail: Option<String>,
-    /// How often its process was started again.
+    /// How often its process was restarted.
     pub restarts: u32,
     /// Its address.
     pub address: Ipv6Addr,
-    /// Since when it is in that state.
+    /// When it entered that state.
     pub since: Timestamp,
     /// The version of its environment's secrets that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<u32>,
-    /// What to know of it while it runs.
+    /// Notes on the running instance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

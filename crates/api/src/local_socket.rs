@@ -1,4 +1,4 @@
-//! The Unix socket by which clients know a server on their own machine.
+//! The Unix socket by which clients authenticate a server on their own machine.
 //!
 //! A port of a loopback address belongs to the program that takes it first: while a server restarts, another
 //! program can listen there, and would be sent tokens. Below [`DIR`] only root can make a file. So a server that
@@ -27,7 +27,7 @@ pub fn path(address: SocketAddr) -> PathBuf {
     Path::new(DIR).join(format!("{namespace}-{address}"))
 }
 
-/// A listener at a socket. The file goes with it.
+/// A socket listener. Dropping it removes the file.
 #[derive(Debug)]
 pub struct LocalSocket {
     listener: UnixListener,
@@ -43,7 +43,7 @@ impl LocalSocket {
 
 impl Drop for LocalSocket {
     fn drop(&mut self) {
-        // One that is left all the same refuses connections, as none does.
+        // A leftover file is harmless: it refuses connections.
         let _gone_already = fs::remove_file(&self.path);
     }
 }
@@ -64,7 +64,7 @@ pub fn prepare() -> io::Result<()> {
     for dir in [Path::new("/run/holdfast"), Path::new(DIR)] {
         match fs::create_dir(dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            // Every user gets to the sockets, whatever the mask of this process is.
+            // All users can reach the sockets, regardless of the umask.
             _ => fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?,
         }
     }
@@ -84,7 +84,7 @@ pub fn listen(address: SocketAddr) -> io::Result<LocalSocket> {
         _ => {}
     }
     let listener = UnixListener::bind(&path)?;
-    // Every user may ask, as at the port; tokens say who may do what.
+    // Any user may connect, as to the port; tokens authorize requests.
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666))?;
     Ok(LocalSocket { listener, path })
 }
@@ -101,7 +101,7 @@ pub(crate) fn check(socket: &Path) -> Result<(), String> {
     socket.parent().map_or(Ok(()), check_directories)
 }
 
-/// They are what keeps a socket in its place: every user can write to the socket itself.
+/// The directories protect a socket from being replaced; the socket itself is writable by all users.
 fn check_directories(dir: &Path) -> Result<(), String> {
     for dir in dir.ancestors() {
         let found = look_at(dir)?;

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use types::{EnvId, InstanceId, Name, NodeId, Timestamp};
 use utoipa::ToSchema;
 
-/// Where a process printed something.
+/// An output stream of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogStream {
@@ -25,7 +25,7 @@ pub enum LogStream {
 }
 
 impl LogStream {
-    /// Its word.
+    /// Its name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Stdout => "stdout",
@@ -37,10 +37,10 @@ impl LogStream {
 /// Which part of an instance's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogsQuery {
-    /// So many of the last lines first.
+    /// Start with this many of the last lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail: Option<u32>,
-    /// Stay and send what comes.
+    /// Keep streaming new output.
     #[serde(default)]
     pub follow: bool,
     /// Send each line as JSON, with its time and stream.
@@ -52,7 +52,7 @@ pub struct LogsQuery {
     /// Only lines printed at this time or later, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// Only what went to this stream.
+    /// Only lines of this stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<LogStream>,
     /// The environment of an instance that is gone, from the list of logs.
@@ -85,18 +85,18 @@ pub struct LogSelect {
     pub stream: Option<LogStream>,
 }
 
-/// A wish to read the log of an instance; answered at the ask's own path.
+/// A request to an agent for the log of an instance. The agent responds at the request's own path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogsAsk {
-    /// The number to answer under.
+    /// The number to respond with.
     pub ask: u64,
-    /// Whose log.
+    /// The instance.
     pub instance: InstanceId,
-    /// So many of the last lines first.
+    /// Start with this many of the last lines.
     pub tail_lines: u32,
-    /// Stay and send what comes.
+    /// Keep streaming new output.
     pub follow: bool,
-    /// Which part; agents of the first release know none, and answer with the last lines as text.
+    /// Filters. Agents of the first release ignore them and send the last lines as text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub select: Option<LogSelect>,
 }
@@ -106,20 +106,20 @@ pub struct LogsAsk {
 pub struct LogLine {
     /// When it was printed, in nanoseconds since 1970, by the clock of its node.
     pub at: u64,
-    /// Where to.
+    /// The stream.
     pub stream: LogStream,
-    /// What, without the line's end. Bytes that are no UTF-8 are replaced.
+    /// The text, without the line ending. Invalid UTF-8 is replaced.
     pub text: String,
-    /// The same bytes in base64, if they are no UTF-8.
+    /// The raw bytes in base64, if they are not valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<String>,
-    /// The line has no end yet, or is too long for one piece: the next line of this stream goes on with it.
+    /// The line is unterminated or too long, and continues in the next line of this stream.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
 }
 
 impl LogLine {
-    /// A line of these bytes, which has its end or not.
+    /// A complete or partial line of these bytes.
     pub fn of(at: u64, stream: LogStream, text: &[u8], ends: bool) -> Self {
         let (text, bytes) = match std::str::from_utf8(text) {
             Ok(text) => (text.to_owned(), None),
@@ -156,10 +156,10 @@ pub struct LogRow {
     pub runs: u32,
     /// Whether it runs.
     pub running: bool,
-    /// The instance does not exist any more.
+    /// Whether the instance no longer exists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gone: bool,
-    /// When a run of it ended last.
+    /// When its last run ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
     /// How that run ended.
@@ -167,14 +167,14 @@ pub struct LogRow {
     pub how: Option<String>,
 }
 
-/// The logs of an environment that nodes have.
+/// The logs of an environment that are stored on nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogList {
     /// The logs, by instance.
     pub rows: Vec<LogRow>,
     /// The nodes that answered.
     pub nodes: Vec<Name>,
-    /// Nodes that did not: logs that they have are missing here.
+    /// Nodes that did not respond. Their logs are missing from the list.
     pub silent: Vec<Name>,
 }
 
@@ -189,7 +189,7 @@ impl Client {
         let path: PathParams<'_> = &[org, &instance];
         let mut request = self.wire.open(Method::GET, &routes::LOGS.filled(path)).query(&query);
         if query.follow {
-            // Their comments keep the connection open through proxies while nothing is printed.
+            // SSE comments keep the connection open through proxies while nothing is printed.
             request = request.header("accept", "text/event-stream, text/plain");
         }
         let response = self.wire.send(request).await?;

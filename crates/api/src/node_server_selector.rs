@@ -88,8 +88,8 @@ impl Servers {
         }
     }
 
-    /// Takes in what came of a lease: one that could not be sent or answered has the next server asked at once, one
-    /// that was refused when that happens again and again.
+    /// Handles the result of a lease renewal: switches servers at once after a transport failure, and after repeated
+    /// refusals.
     pub(crate) fn heard(&self, asked: &Wire, answer: &Result<LeaseAnswer, ClientError>) {
         if let Ok(answer) = answer {
             self.learn(&answer.servers);
@@ -216,7 +216,7 @@ mod tests {
         Err(ClientError::Problem(Box::new(Problem::new(Code::Unavailable, "no member leads"))))
     }
 
-    /// What comes of a lease, and who is asked then.
+    /// Applies the result of a lease renewal and returns the selected server.
     fn after(servers: &Servers, answer: Result<LeaseAnswer, ClientError>) -> String {
         servers.heard(&servers.asked(), &answer);
         servers.asked().place()

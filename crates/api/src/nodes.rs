@@ -26,52 +26,52 @@ pub struct NodeRow {
     pub id: NodeId,
     /// Its name.
     pub name: Name,
-    /// Where it is in its life.
+    /// Its lifecycle state.
     pub state: String,
-    /// The parts it plays.
+    /// Its roles.
     pub roles: Vec<NodeRole>,
-    /// What it can give.
+    /// Its capacity.
     pub capacity: Capacity,
-    /// What of it is given to instances.
+    /// The capacity allocated to instances.
     pub used: Capacity,
-    /// When it was last heard of, by the server's clock.
+    /// The time of the last contact, by the server's clock.
     pub last_seen: Option<Timestamp>,
     /// The generation of the newest plan made for its agent.
     pub generation: Generation,
-    /// The generation its agent says it acts on.
+    /// The generation acknowledged by its agent.
     pub acknowledged: Option<Generation>,
-    /// The generation its edge says it acts on.
+    /// The generation acknowledged by its edge.
     pub edge_acknowledged: Option<Generation>,
-    /// What it is short of, if it takes no new instances for that.
+    /// The resource pressure that keeps it from taking new instances, if any.
     pub pressure: Option<Reason>,
-    /// Why nothing is pushed to it: it holds a plan that the server's log never made.
+    /// Why it gets no plans: it holds a plan that this log did not produce.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apart: Option<String>,
 }
 
-/// Make a join token. The answer's `result.secret` enrols one node, once.
+/// Create a join token. The response's `result.secret` enrols one node, once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenRequest {
-    /// How long it may be used.
+    /// How long it is valid.
     pub expires_in: DurationMs,
 }
 
-/// Become a node.
+/// Enrol a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EnrolRequest {
     /// The single-use secret.
     pub join_token: String,
-    /// What the node is to be called.
+    /// The node's name.
     pub name: Name,
-    /// The parts it plays.
+    /// Its roles.
     pub roles: Vec<NodeRole>,
-    /// What it can give to instances.
+    /// Its capacity for instances.
     pub capacity: Capacity,
 }
 
-/// A node's identity. The credential is seen this once; the node keeps it on its disk.
+/// A node's identity. The credential is returned only once; the node stores it on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Enrolled {
     /// The node's id.
@@ -93,13 +93,13 @@ pub struct NodeStreamQuery {
     /// The identity of the log that made the plan it holds; without a plan, the one it was enrolled in.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster: String,
-    /// The epoch in that plan's name.
+    /// The epoch of that plan.
     #[serde(default)]
     pub epoch: Epoch,
-    /// The event in that plan's name.
+    /// The event of that plan.
     #[serde(default)]
     pub event: EventId,
-    /// One plan as JSON, or 204 if there is none within the bound of a long poll.
+    /// Long-poll instead of streaming: return one plan as JSON, or 204 after the timeout.
     #[serde(default)]
     pub poll: bool,
 }
@@ -118,46 +118,45 @@ impl NodeStreamQuery {
     }
 }
 
-/// What an agent's stream brings. As server-sent events: `plan` and `logs`, each with JSON data.
+/// A message of an agent's stream. As server-sent events: `plan` and `logs`, each with JSON data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeMessage {
     /// The whole plan.
     Plan(Box<NodePlan>),
-    /// Somebody wants to read a log.
+    /// A request for a log.
     Logs(LogsAsk),
 }
 
 /// The answer to a renewed lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseAnswer {
-    /// The newest plan there is for this role; a node that holds an older one opens its stream anew.
+    /// The newest plan generation for this role. A node with an older one reopens its stream.
     pub generation: Generation,
     /// The server's clock.
     pub server_time: Timestamp,
     /// The identity of the log that answers.
     pub cluster: String,
-    /// Where clients reach the members of the cluster, each with what it is known by: whom a node asks when its own
-    /// server is lost.
+    /// The API URLs of the cluster's members, with fingerprints. A node fails over to them if it loses its server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<String>,
-    /// The ports that edges open for no route, besides those that they know by themselves. Absent for agents, and while
-    /// the server does not know all of them.
+    /// Ports that edges must not open for routes, besides those they reserve themselves. Absent for agents, and until
+    /// the server knows all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved: Option<BTreeSet<u16>>,
 }
 
-/// What an agent saw.
+/// Instance transitions observed by an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReportRequest {
-    /// In the order it was seen, for each instance.
+    /// The transitions, in order for each instance.
     pub transitions: Vec<Transition>,
 }
 
 /// How far the reports are durable, so that the agent may forget them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReportAnswer {
-    /// For each instance reported: the highest sequence that is durable or will never be wanted.
+    /// For each reported instance: the highest sequence number that is durable or no longer needed.
     #[schema(value_type = Object)]
     pub accepted: BTreeMap<InstanceId, u64>,
 }

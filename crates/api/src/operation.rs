@@ -205,11 +205,11 @@ pub mod data_plane {
     }
 
     shapes! {
-        /// What a node says to renew its lease.
+        /// A node's lease renewal.
         Lease
-        /// Everything one agent is to keep running.
+        /// The desired state of one agent.
         NodePlan
-        /// Everything an edge routes.
+        /// The routing table of an edge.
         EdgePlan
     }
 }

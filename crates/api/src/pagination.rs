@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 pub struct Page<T> {
     /// The rows, in the order of their ids or names.
     pub rows: Vec<T>,
-    /// The cursor of the next page; absent on the last.
+    /// The cursor of the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
@@ -31,7 +31,7 @@ pub struct PageQuery {
 
 /// Rows that people see as a table, on the command line and in the web console.
 pub trait Listed: Sized + 'static {
-    /// What is said instead of an empty table.
+    /// The text shown instead of an empty table.
     const EMPTY: &'static str;
     /// The columns, the one that names the row first.
     const COLUMNS: &'static [Column<Self>];

@@ -11,7 +11,7 @@ use utoipa::{
     openapi::{ObjectBuilder, RefOr, Schema, Type},
 };
 
-/// What became of the request that met a problem.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
@@ -19,7 +19,7 @@ pub enum Outcome {
     Executed,
     /// It had no effect and never will.
     NotExecuted,
-    /// Nobody can say yet: ask for the request by its id.
+    /// Not known yet: look up the request by its id.
     Unknown,
 }
 
@@ -35,7 +35,7 @@ impl fmt::Display for Outcome {
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $text:literal, $status:literal, $exit:literal, $title:literal;)*) => {
-        /// What went wrong, for programs.
+        /// The machine-readable problem code.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Code {
             $($(#[$doc])* #[serde(rename = $text)] $name,)*
@@ -45,7 +45,7 @@ macro_rules! codes {
             /// Every code, in the order of the documentation.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// The word on the wire.
+            /// Its name in the API.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
@@ -98,17 +98,17 @@ codes! {
     Unauthenticated = "unauthenticated", 401, 3, "Who asks is not known";
     /// The token does not allow this.
     Forbidden = "forbidden", 403, 3, "Not allowed";
-    /// A login by way of a provider took too long, was finished before, or began in another browser.
+    /// A provider login timed out, was already completed, or started in another browser.
     LoginExpired = "login_expired", 400, 3, "The login is not one that is under way";
-    /// The provider said no, or what it said of who logs in does not hold.
+    /// The provider refused the login, or its identity claims are invalid.
     LoginRefused = "login_refused", 403, 3, "The provider does not vouch for this login";
-    /// The provider knows who it is, and no member is linked to that identity.
+    /// The provider authenticated the identity, but no user is linked to it.
     LoginUnlinked = "login_unlinked", 403, 3, "No member belongs to this identity";
-    /// The provider does not answer, or not as a provider does.
+    /// The provider is unreachable, or its response is invalid.
     ProviderUnavailable = "provider_unavailable", 503, 6, "The login provider cannot be asked";
-    /// There is no such thing, or it is not visible to this token.
+    /// The resource does not exist, or is not visible to this token.
     NotFound = "not_found", 404, 4, "Not found";
-    /// The life cycle of what it is about does not allow it now.
+    /// The resource's current state does not allow the operation.
     Conflict = "conflict", 409, 5, "Not possible in the present state";
     /// The name is in use.
     NameTaken = "name_taken", 409, 5, "The name is taken";
@@ -118,7 +118,7 @@ codes! {
     ImageNotFound = "image_not_found", 422, 4, "No such image";
     /// The registry or layout could not be reached.
     ImageUnavailable = "image_unavailable", 503, 6, "The image's source cannot be reached";
-    /// The registry wants another login, or one at all.
+    /// The registry requires a login, or rejected the stored one.
     RegistryUnauthorized = "registry_unauthorized", 422, 3, "The registry refuses the login";
     /// The image is not what its digest says, or breaks a limit.
     ImageInvalid = "image_invalid", 422, 5, "The image is not valid";
@@ -126,19 +126,19 @@ codes! {
     NoSuchProcess = "no_such_process", 404, 4, "No such process";
     /// A quota or limit is reached.
     TooMany = "too_many", 429, 5, "A limit is reached";
-    /// Too many in too short a time; `Retry-After` says when to go on.
+    /// Too many requests; `Retry-After` says when to retry.
     RateLimited = "rate_limited", 429, 6, "Too many in too short a time";
     /// The request body is larger than the limit.
     BodyTooLarge = "body_too_large", 413, 2, "The request is too large";
-    /// There is no form of it that the `Accept` header or the query asks for.
+    /// The format requested by the `Accept` header or the query is not available.
     NotAcceptable = "not_acceptable", 406, 2, "It has no such form";
-    /// `If-Match` names another state than the present one.
+    /// `If-Match` does not match the current state.
     PreconditionFailed = "precondition_failed", 412, 5, "It has changed meanwhile";
     /// A guarded act came without its token: it must be explained first.
     ConfirmationRequired = "confirmation_required", 428, 5, "It must be explained and confirmed";
     /// What the explanation showed has changed since.
     ConfirmationStale = "confirmation_stale", 409, 5, "What was shown has changed";
-    /// The token is wrong, used, expired, or belongs to somebody or something else.
+    /// The token is wrong, used, expired, or bound to another caller or request.
     ConfirmationInvalid = "confirmation_invalid", 409, 5, "The confirmation is not valid";
     /// An invariant that the act overrides is not acknowledged as asked.
     AcknowledgementRequired = "acknowledgement_required", 422, 5, "A risk must be acknowledged";
@@ -146,49 +146,49 @@ codes! {
     InheritanceCycle = "inheritance_cycle", 409, 5, "Inheritance would go in a circle";
     /// A value is not of its kind, or larger than one may be.
     InvalidValue = "invalid_value", 422, 2, "The value cannot be taken";
-    /// A key is in another version than the one that was expected.
+    /// A key does not have the expected version.
     VersionConflict = "version_conflict", 409, 5, "It is in another version";
     /// The namespace takes no direct writes.
     ReviewRequired = "review_required", 409, 5, "Changes are reviewed here";
-    /// Values are not as the schema of their namespace says.
+    /// Values violate the schema of their namespace.
     SchemaViolated = "schema_violated", 422, 5, "The schema forbids it";
-    /// The schema is none that can be used; `path` says where.
+    /// The schema is invalid; `path` says where.
     InvalidSchema = "invalid_schema", 422, 2, "It is not a schema that can be used";
-    /// What a change was based on has moved, or it is not what was looked at any more.
+    /// The base of a change has moved, or the change was edited after it was reviewed.
     BaseMoved = "base_moved", 409, 5, "It is not what was looked at";
-    /// Four eyes are asked for, and two of them are the author's.
+    /// The four-eyes rule forbids approving one's own change.
     FourEyes = "four_eyes", 403, 5, "Somebody else has to approve it";
-    /// The namespace has other reviewers.
+    /// The caller is not a reviewer of the namespace.
     NotAReviewer = "not_a_reviewer", 403, 3, "Whoever asks is no reviewer";
-    /// The namespace has other writers.
+    /// The caller is not a writer of the namespace.
     NotAWriter = "not_a_writer", 403, 3, "Whoever asks does not write here";
     /// The change has fewer approvals than it needs.
     ApprovalsMissing = "approvals_missing", 409, 5, "Approvals are missing";
-    /// The master key that opens the secrets is not here, or they are not what was sealed.
+    /// The master key is missing, or the secrets fail authentication.
     SecretsSealed = "secrets_sealed", 503, 6, "The secrets do not open";
-    /// What was asked for is written, and the view that answers has not reached it within the bound.
+    /// The event is written, but the view did not reach it in time.
     NotVisibleYet = "not_visible_yet", 503, 6, "Written, not yet visible";
-    /// The copy of the log that was asked does not have an event of that number, though it was waited for.
+    /// The contacted server's log did not reach that event in time.
     EventAhead = "event_ahead", 412, 6, "That event is not here";
     /// The server cannot take it now; it was certainly not executed.
     Unavailable = "unavailable", 503, 6, "Not available now";
-    /// An invariant would not be proven; `detail` names it. Nothing has changed.
+    /// An invariant cannot be proven; `detail` names it. Nothing has changed.
     Denied = "denied", 409, 5, "An invariant forbids it";
-    /// No majority of the members can be reached, so nothing can be said about now.
+    /// A majority of the members is unreachable, so the current state is unknown.
     NoQuorum = "no_quorum", 503, 6, "No majority answers";
     /// It may or may not have been executed.
     UnknownOutcome = "unknown_outcome", 504, 7, "The outcome is not known";
     /// The disk of the server is full; it was not executed.
     StorageFull = "storage_full", 507, 6, "The server's disk is full";
-    /// The server carries as many streams as it may.
+    /// The server has reached its limit of streams.
     StreamLimit = "stream_limit", 503, 6, "Too many open streams";
     /// A fault of the server itself.
     Internal = "internal", 500, 1, "The server failed";
-    /// Said by the command line: what was asked for was executed, and the deploy it began failed.
+    /// Command line only: the request was executed, and the deploy that it started failed.
     DeployFailed = "deploy_failed", 409, 1, "The deploy failed";
-    /// Said by the command line: executed, and not finished within the time given.
+    /// Command line only: the request was executed, but did not finish before the timeout.
     StillGoing = "still_going", 504, 7, "Not finished yet";
-    /// Said by the command line: a role cannot start on this machine.
+    /// Command line only: a role cannot start on this machine.
     CannotStart = "cannot_start", 503, 1, "It cannot start here";
 }
 
@@ -225,7 +225,7 @@ impl FromStr for Code {
 #[error("{0:?} is not a problem code")]
 pub struct UnknownCode(pub String);
 
-/// A problem as it is sent, after RFC 9457, with media type [`Problem::MEDIA_TYPE`].
+/// An RFC 9457 problem, with media type `application/problem+json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
 #[error("{title}: {detail}")]
 pub struct Problem {
@@ -238,20 +238,20 @@ pub struct Problem {
     pub status: u16,
     /// What happened in this case, and why.
     pub detail: String,
-    /// What went wrong, for programs.
+    /// The machine-readable problem code.
     pub code: Code,
-    /// The request it is about.
+    /// The id of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<RequestId>,
-    /// What became of that request.
+    /// The outcome of the request.
     pub outcome: Outcome,
-    /// What to do next, at best one command.
+    /// What to do next, ideally one command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// Where in the input, as keys joined by dots.
+    /// The path in the input, as keys joined by dots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// After how many seconds to try again; also in the header `Retry-After`.
+    /// Seconds to wait before retrying; also in the `Retry-After` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
 }
@@ -276,25 +276,25 @@ impl Problem {
         }
     }
 
-    /// The same, about this request.
+    /// Sets the request id.
     #[must_use]
     pub fn with_request(self, request_id: RequestId) -> Self {
         Self { request_id: Some(request_id), ..self }
     }
 
-    /// The same, with a way on.
+    /// Sets the hint.
     #[must_use]
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }
 
-    /// The same, with the place in the input.
+    /// Sets the path in the input.
     #[must_use]
     pub fn with_path(self, path: impl Into<String>) -> Self {
         Self { path: Some(path.into()), ..self }
     }
 
-    /// The same, with an outcome that is known better than the code tells.
+    /// Overrides the outcome implied by the code.
     #[must_use]
     pub fn with_outcome(self, outcome: Outcome) -> Self {
         Self { outcome, ..self }

@@ -1,4 +1,4 @@
-//! Logins at registries, as they go over the wire.
+//! Registry logins.
 
 use crate::{
     ClientError, NodeClient, SecretText,
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use types::{EnvId, Timestamp, registry::Credential};
 use utoipa::ToSchema;
 
-/// A login for all images that an org has from a registry.
+/// An org's login for all images from a registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RegistryLoginRequest {
     /// Host, and port if it has one: `registry.example:5000`; `docker.io` for Docker Hub.
@@ -26,15 +26,15 @@ pub struct RegistryLoginRequest {
 pub struct RegistryRow {
     /// Host and port.
     pub registry: String,
-    /// The user there.
+    /// The user name at the registry.
     pub username: String,
     /// Who logged in.
     pub by: String,
-    /// When.
+    /// When the login was stored.
     pub at: Timestamp,
 }
 
-/// How a node asks for the login with which it pulls an image.
+/// A node's request for the login to pull an image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRegistryQuery {
     /// An environment that has an instance there.

@@ -1,11 +1,11 @@
-//! What became of a request.
+//! The outcome of requests.
 
 use crate::{AuditRow, Code, Outcome};
 use serde::{Deserialize, Serialize};
 use types::{EventId, RequestId, Timestamp};
 use utoipa::ToSchema;
 
-/// What is known of a request.
+/// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RequestVerdict {
@@ -13,11 +13,11 @@ pub enum RequestVerdict {
     Executed,
     /// It was refused and had no effect.
     Refused,
-    /// It may never run.
+    /// It was voided and will never run.
     Voided,
-    /// It is behind the horizon: it may never run, and whether it did is no longer known here.
+    /// It is older than the horizon: it will never run, and whether it ran is no longer known.
     Expired,
-    /// Nothing was seen of it so far; it may still arrive.
+    /// It has not been seen; it may still arrive.
     NotSeen,
 }
 
@@ -32,16 +32,16 @@ impl RequestVerdict {
     }
 }
 
-/// What became of a request, as the log tells.
+/// The state of a request according to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RequestState {
-    /// The request.
+    /// The request id.
     pub request_id: RequestId,
-    /// What is known.
+    /// Its state.
     pub state: RequestVerdict,
-    /// Whether it was executed, as far as that tells.
+    /// The outcome that the state implies.
     pub outcome: Outcome,
-    /// Whether that can never change. Only *not seen* is not final.
+    /// Whether the state is final. Only *not seen* is not final.
     #[serde(rename = "final")]
     pub is_final: bool,
     /// The event of the verdict; for an executed request, the last event it caused.
@@ -52,11 +52,11 @@ pub struct RequestState {
     pub code: Option<Code>,
     /// When the verdict was written.
     pub at: Option<Timestamp>,
-    /// What the members' journals know of it, for one who may read the audit: attempts that were refused,
-    /// denied, failed or abandoned. None of them is a verdict.
+    /// Refused, denied, failed or abandoned attempts from the members' journals, if the caller may read the audit log.
+    /// They do not decide the outcome.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attempts: Vec<AuditRow>,
-    /// Members whose journals could not be read, or not as far back as to know.
+    /// Members whose journals could not be read, or not far enough back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
 }

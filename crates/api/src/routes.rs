@@ -55,273 +55,273 @@ pub const EXPLAIN_FLAG: &str = "explain";
 operations! {
     /// Plan or apply a manifest
     APPLY: Write<ApplyRequest> = write("/v1/orgs/{org}/apply", Deploy).query(&["plan"]).or::<PlanAnswer>();
-    /// The apps of an org
+    /// List the apps of an org
     APPS: List<AppRow> = list("/v1/orgs/{org}/apps", Read);
-    /// One app
+    /// Get an app
     APP: One<AppRow> = one("/v1/orgs/{org}/apps/{app}");
     /// Delete an app with its environments
     APP_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/delete");
-    /// The environments of an app
+    /// List the environments of an app
     ENVS: List<EnvRow> = list("/v1/orgs/{org}/apps/{app}/envs", Read);
-    /// The status of an environment
+    /// Get the status of an environment
     ENV: One<EnvStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}");
-    /// Delete an environment with all it has
+    /// Delete an environment and its contents
     ENV_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/delete");
     /// Scale a process
     SCALE: Write<ScaleRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/scale", Deploy);
-    /// Replace instances by fresh ones
+    /// Restart instances
     RESTART: Write<RestartRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/restart", Deploy);
-    /// Go back to an earlier release
+    /// Roll back to an earlier release
     ROLLBACK: Write<RollbackRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/rollback", Deploy);
     /// Deploy another image
     DEPLOY: Write<DeployRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/deploy", Deploy);
-    /// Releases, the newest first
+    /// List releases, newest first
     RELEASES: List<ReleaseRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/releases", Read);
-    /// Deploys, the newest first
+    /// List deploys, newest first
     DEPLOYS: List<DeployRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/deploys", Read);
-    /// One deploy
+    /// Get a deploy
     DEPLOY_ONE: One<DeployRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/deploys/{deploy}");
-    /// Instances
+    /// List instances
     INSTANCES: List<InstanceRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/instances", Read);
-    /// Why an environment is as it is
+    /// Explain the state of an environment
     EXPLAIN: One<Explanation> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/explain");
-    /// Secrets without their values, and who has which version
+    /// List secret names and the version that each instance has
     SECRETS: One<SecretsStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets");
-    /// Set and unset secrets, all or nothing
+    /// Set and unset secrets atomically
     SECRETS_SET: Write<SecretsRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets", Deploy);
-    /// Versions of the secrets, the newest first
+    /// List versions of the secrets, newest first
     SECRETS_VERSIONS: List<SecretsVersionRow> =
         list("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets/versions", Read);
-    /// Go back to the secrets of an earlier version
+    /// Roll secrets back to an earlier version
     SECRETS_ROLLBACK: Write<SecretsRollbackRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets/rollback", Deploy);
-    /// Show one secret, to one with the scope secrets:reveal
+    /// Reveal a secret (needs the scope secrets:reveal)
     SECRETS_REVEAL: Write<RevealRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets/reveal", Deploy);
-    /// The routes of an org
+    /// List the routes of an org
     ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read);
-    /// The logs of an environment that nodes have
+    /// List the stored logs of an environment
     ENV_LOGS: One<LogList> = get("/v1/orgs/{org}/apps/{app}/envs/{env}/logs", May(ReadLogs)).by_asked();
-    /// The log of an instance
+    /// Read the log of an instance
     LOGS: Text =
         log("/v1/orgs/{org}/instances/{id}/logs", ReadLogs)
             .query(&["tail", "follow", "lines", "previous", "since", "stream", "env", "node"]);
-    /// Nodes
+    /// List nodes
     NODES: List<NodeRow> = list("/v1/nodes", ReadServer);
-    /// What images take of the disks of nodes
+    /// List images and their disk usage on nodes
     IMAGES: List<NodeImages> = list("/v1/images", ReadServer);
-    /// Move instances away from a node
+    /// Drain a node
     NODE_DRAIN: Order = order("/v1/nodes/{node}/drain", Operate);
-    /// Let a node take instances again
+    /// Activate a node
     NODE_ACTIVATE: Order = order("/v1/nodes/{node}/activate", Operate);
-    /// Have a node take nothing, and stop what it has at once
+    /// Disable a node and stop its instances immediately
     NODE_DISABLE: Act = guarded("/v1/nodes/{node}/disable");
-    /// Forget a disabled node and its credential
+    /// Remove a disabled node and its credential
     NODE_REMOVE: Act = guarded("/v1/nodes/{node}/remove");
-    /// Tokens
+    /// List tokens
     TOKENS: List<TokenRow> = list("/v1/tokens", ReadAccess);
-    /// Make a token; its secret is in this answer only
+    /// Create a token; its secret is returned only once
     TOKEN_CREATE: Write<TokenRequest> = write("/v1/tokens", Govern);
     /// Revoke a token
     TOKEN_REVOKE: Order = order("/v1/tokens/{id}", Govern).method("DELETE");
-    /// Make a secret that enrols one node
+    /// Create a join token for one node
     JOIN_TOKENS: Write<JoinTokenRequest> = write("/v1/join-tokens", Operate);
-    /// Become a node
+    /// Enrol a node
     ENROL: Operation<EnrolRequest, Enrolled> = post("/v1/enrol", Open).with_verdict();
-    /// An agent's plans and asks
+    /// Stream an agent's plans and log requests
     AGENT_STREAM: Stream<data_plane::NodePlan> =
         stream::<_, data_plane::NodePlan>("/v1/node/agent-stream", Node).or::<LogsAsk>()
             .query(&["after", "cluster", "epoch", "event", "poll"]);
-    /// An edge's plans
+    /// Stream an edge's plans
     EDGE_STREAM: Stream<data_plane::EdgePlan> =
         stream::<_, data_plane::EdgePlan>("/v1/node/edge-stream", Node)
             .query(&["after", "cluster", "epoch", "event", "poll"]);
-    /// Have every data key wrapped by the newest master key
+    /// Rewrap all data keys with the newest master key
     MASTER_KEY_ROTATE: One<KeyRotated> = start("/v1/master-key/rotate", May(Operate));
-    /// The login for an image of an instance that the node has
+    /// Get the registry login for an instance on the node
     NODE_REGISTRY: One<NodeRegistry> = get("/v1/node/registry", Node).query(&["env", "registry"]);
-    /// The secrets of an instance that the node has
+    /// Get the secrets of an instance on the node
     NODE_SECRETS: One<NodeSecrets> = get("/v1/node/secrets", Node).query(&["env", "version"]);
-    /// What changes in a namespace that the node's instances name
+    /// Watch a namespace that the node's instances use
     NODE_CONFIG: Stream<ConfigNewsPage> =
         stream::<_, ConfigNews>("/v1/node/config/{org}/{namespace}", Node)
             .query(&["after", "log", "epoch", "prefix", "wait"]);
-    /// Say which release of a namespace the node's instances have
+    /// Report the namespace release of the node's instances
     NODE_CONFIG_HEARD: Operation<ClientWord, ClientHeard> = post("/v1/node/config/{org}/{namespace}", Node);
     /// Renew a lease
     LEASE: Operation<data_plane::Lease, LeaseAnswer> = post("/v1/node/lease", Node);
-    /// Report changes of instances
+    /// Report instance transitions
     REPORT: Operation<ReportRequest, ReportAnswer> = post("/v1/node/report", Node);
-    /// Answer an ask for a log
+    /// Respond to a log request
     ASK: Operation<Bytes> = nothing("/v1/node/asks/{ask}", Node).bytes().by_asked();
-    /// Events
+    /// List or stream events
     EVENTS: Stream<EventPage> =
         stream::<_, EventRow>("/v1/events", May(Read)).query(&["after", "limit", "wait"]);
-    /// What anybody attempted
+    /// List or stream the audit log
     AUDIT: Stream<AuditPage> =
         stream::<_, AuditNews>("/v1/audit", May(ReadAccess))
             .query(&["cursor", "last", "limit", "actor", "type", "outcome", "since"]);
-    /// Every member holds its journal against its chain
+    /// Verify the audit journals of all members
     AUDIT_VERIFY: List<AuditVerified> = list("/v1/audit/verify", ReadAccess).query(&[]).by_asked();
-    /// What changes in a namespace, with all that it has as the first news
+    /// Watch a namespace, starting with all its values
     CONFIG_WATCH: Stream<ConfigNewsPage> =
         stream::<_, ConfigNews>("/v1/orgs/{org}/config/{namespace}/watch", May(Read))
             .query(&["after", "log", "epoch", "prefix", "client", "wait"]);
-    /// What became of a request
+    /// Get the outcome of a request
     REQUEST: One<RequestState> = get("/v1/requests/{id}", May(Read));
-    /// A request that was not seen may never run
+    /// Void a request that has not been seen
     REQUEST_VOID: One<RequestState> = start("/v1/requests/{id}/void", May(Deploy));
-    /// Read views
+    /// List read views
     VIEWS: List<ViewRow> = list("/v1/views", Read).by_asked();
-    /// Fold a view anew and compare
+    /// Rebuild a view and compare it with the live one
     VIEW_REBUILD: One<RebuildAnswer> = start("/v1/views/{name}/rebuild", May(Operate)).by_asked();
-    /// The members, and how far each is
+    /// Get the cluster status
     CLUSTER: One<ClusterStatus> = get("/v1/cluster", May(Read)).by_asked();
-    /// Make a secret that admits one member
+    /// Create a join token for one cluster member
     CLUSTER_JOIN_TOKENS: Operation<MemberJoinRequest, MemberJoinSecret> =
         post("/v1/cluster/join-tokens", May(Enlarge)).with_verdict();
-    /// Make a member the one that sequences, where the one that did is gone
+    /// Promote a member after the leader is lost
     CLUSTER_PROMOTE: Act<ClusterActRequest> = guarded("/v1/cluster/promote").without_verdict().by_asked();
-    /// Move the lead from the member that has it to another
+    /// Transfer leadership to another member
     CLUSTER_HANDOVER: Act<ClusterActRequest> =
         guarded("/v1/cluster/handover").without_verdict().by_asked();
-    /// Make a member refuse to sequence until it learns a higher epoch
+    /// Fence a member until it learns of a higher epoch
     CLUSTER_FENCE: Act<ClusterActRequest> = guarded("/v1/cluster/fence").without_verdict().by_asked();
-    /// Go on with nodes that hold plans which this log never made
+    /// Adopt nodes whose plans this log did not produce
     CLUSTER_ADOPT: Act<ClusterActRequest> = guarded("/v1/cluster/adopt").by_asked();
-    /// Take a member out for ever
+    /// Remove a member from the cluster permanently
     CLUSTER_REMOVE: Act<ClusterActRequest> = guarded("/v1/cluster/remove").by_asked();
-    /// Make a snapshot of the state now
+    /// Take a snapshot now
     CLUSTER_SNAPSHOT: One<SnapshotDone> = start("/v1/cluster/snapshot", May(Operate)).by_asked();
-    /// Make a backup of the log out of turn
+    /// Start a backup now
     CLUSTER_BACKUP: One<BackupAsked> = start("/v1/cluster/backup", May(Operate));
-    /// Whether the process answers
+    /// Check liveness
     HEALTH_LIVE: One<Live> = get("/health/live", Open);
-    /// Whether it can do its work
+    /// Check readiness
     HEALTH_READY: One<Ready> = get("/health/ready", Open);
-    /// Figures for Prometheus
+    /// Get Prometheus metrics
     METRICS: Text = text("/metrics", Open, "text/plain");
-    /// This contract
+    /// Get this OpenAPI document
     OPENAPI: Text = text("/v1/openapi.json", Open, "application/json");
-    /// What runs here
+    /// Get the server version
     VERSION: One<Version> = get("/v1/version", Open);
-    /// Who the token is
+    /// Get the caller's identity
     WHOAMI: One<Whoami> = get("/v1/whoami", May(Read)).by_asked();
-    /// Change one's own password
+    /// Change the caller's password
     OWN_PASSWORD: Write<PasswordChange> = write("/v1/whoami/password", Own);
-    /// Tokens of one's own
+    /// List the caller's tokens
     OWN_TOKENS: List<TokenRow> = list("/v1/whoami/tokens", Own);
-    /// Make a token of one's own, with at most one's own role
+    /// Create a personal token, with at most the caller's role
     OWN_TOKEN_CREATE: Write<OwnTokenRequest> = write("/v1/whoami/tokens", Own);
-    /// Revoke a token of one's own
+    /// Revoke a personal token
     OWN_TOKEN_REVOKE: Order = order("/v1/whoami/tokens/{id}", Own).method("DELETE");
-    /// Begin a session: its secret is in a cookie
+    /// Log in and get a session cookie
     LOGIN: Operation<LoginRequest, LoginAnswer> = post("/v1/login", Open).by_asked();
-    /// End the session
+    /// Log out
     LOGOUT: Operation = nothing("/v1/logout", May(Own)).by_asked();
-    /// Members of the org, who may log in
+    /// List the users of the org
     MEMBERS: List<PersonRow> = list("/v1/members", ReadAccess);
-    /// Add a member
+    /// Add a user
     MEMBER_ADD: Write<PersonRequest> = write("/v1/members", Govern);
-    /// Give a member another role or password
+    /// Change a user's role or password
     MEMBER_SET: Write<PersonChange> = write("/v1/members/{name}", Govern);
-    /// Remove a member
+    /// Remove a user
     MEMBER_REMOVE: Order = order("/v1/members/{name}", Govern).method("DELETE");
-    /// Let a member log in by way of a provider
+    /// Link a user to an OpenID identity
     MEMBER_LINK: Write<PersonIdentity> = write("/v1/members/{name}/identity", Govern);
-    /// Let a member log in by way of no provider
+    /// Unlink a user's OpenID identity
     MEMBER_UNLINK: Order = order("/v1/members/{name}/identity", Govern).method("DELETE");
-    /// Namespaces of configuration
+    /// List configuration namespaces
     NAMESPACES: List<NamespaceRow> = list("/v1/orgs/{org}/config", Read);
-    /// Make a namespace
+    /// Create a namespace
     NAMESPACE_CREATE: Write<NamespaceRequest> = write("/v1/orgs/{org}/config", Arrange);
-    /// One namespace, and what holds in it
+    /// Get a namespace and its effective settings
     NAMESPACE: One<NamespaceRow> = one("/v1/orgs/{org}/config/{namespace}");
-    /// Change what a namespace says about itself
+    /// Update a namespace
     NAMESPACE_SET: Write<NamespaceChange> = write("/v1/orgs/{org}/config/{namespace}", Arrange);
     /// Delete a namespace with its values
     NAMESPACE_DELETE: Act = guarded("/v1/orgs/{org}/config/{namespace}/delete");
-    /// The schema that holds in a namespace
+    /// Get the effective schema of a namespace
     NAMESPACE_SCHEMA: One<SchemaAnswer> = one("/v1/orgs/{org}/config/{namespace}/schema");
     /// Set the schema of a namespace
     NAMESPACE_SCHEMA_SET: Act<SchemaRequest> =
         guarded("/v1/orgs/{org}/config/{namespace}/schema").to(May(Arrange));
-    /// The values that hold in a namespace, as rows or one document
+    /// Get the effective values of a namespace, as rows or a document
     VALUES: List<ValueRow> =
         list("/v1/orgs/{org}/config/{namespace}/values", Read)
             .query(&["cursor", "limit", "prefix", "tag", "search", "release", "event", "client", "format", "at_least"]);
-    /// Write values directly: all of them, or none
+    /// Write values atomically without review
     VALUES_WRITE: Write<WriteRequest> = write("/v1/orgs/{org}/config/{namespace}/values", Configure);
-    /// The values of all namespaces, each where it is written
+    /// Search the values of all namespaces
     ALL_VALUES: List<ValueRow> =
         list("/v1/orgs/{org}/values", Read).query(&["cursor", "limit", "search", "tag", "at_least"]);
-    /// One value, as a row or as it is
+    /// Get a value, as a row or raw
     VALUE: One<ValueRow> =
         one("/v1/orgs/{org}/config/{namespace}/values/{key}")
             .query(&["version", "event", "client", "format", "at_least"]);
-    /// Write one value: as JSON, or as it is
+    /// Write a value, as JSON or raw
     VALUE_PUT: Write<ValueBody> =
         write("/v1/orgs/{org}/config/{namespace}/values/{key}", Configure)
             .method("PUT")
             .query(&["kind", "note"]);
-    /// Delete one value, or have the inherited one show again
+    /// Delete a value, or restore the inherited one
     VALUE_DELETE: Order =
         order("/v1/orgs/{org}/config/{namespace}/values/{key}", Configure)
             .method("DELETE")
             .query(&["inherit", "note"]);
-    /// Where a value comes from, and what shadows it
+    /// Explain the inheritance of a value
     VALUE_EXPLAIN: List<LayerRow> =
         list("/v1/orgs/{org}/config/{namespace}/values/{key}/explain", Read).query(&["client", "at_least"]);
-    /// The versions of a value, the newest first
+    /// List the versions of a value, newest first
     VALUE_HISTORY: List<VersionRow> = list("/v1/orgs/{org}/config/{namespace}/values/{key}/history", Read);
-    /// Show a value that is a secret, to one with the scope secrets:reveal
+    /// Reveal a secret value (needs the scope secrets:reveal)
     VALUE_REVEAL: Order = order("/v1/orgs/{org}/config/{namespace}/values/{key}/reveal", Configure);
-    /// The releases of a namespace, the newest first
+    /// List the releases of a namespace, newest first
     PUBLICATIONS: List<PublicationRow> = list("/v1/orgs/{org}/config/{namespace}/releases", Read);
-    /// What two releases have different
+    /// Compare two releases
     COMPARE: List<ComparedRow> =
         list("/v1/orgs/{org}/config/{namespace}/compare", Read).query(&["from", "to", "cursor"]);
-    /// Go back to an earlier release
+    /// Roll a namespace back to an earlier release
     CONFIG_ROLLBACK: Write<ConfigRollbackRequest> =
         write("/v1/orgs/{org}/config/{namespace}/rollback", Configure);
-    /// What goes out in stages in a namespace
+    /// Get the rollout of a namespace
     CONFIG_ROLLOUT: One<RolloutAnswer> = one("/v1/orgs/{org}/config/{namespace}/rollout");
-    /// Move on what goes out in stages, or end it
+    /// Promote, finish, pause, resume or abort a rollout
     CONFIG_ROLLOUT_STEP: Write<RolloutRequest> = write("/v1/orgs/{org}/config/{namespace}/rollout", Review);
     /// Write values in stages
     CONFIG_ROLLOUT_WRITE: Write<StagedWriteRequest> =
         write("/v1/orgs/{org}/config/{namespace}/rollout/write", Configure);
-    /// Say how the releases of a namespace go out
+    /// Set the default rollout stages of a namespace
     CONFIG_STAGES: Write<StagesRequest> = write("/v1/orgs/{org}/config/{namespace}/stages", Arrange);
     /// Publish a change in stages
     CHANGE_ROLLOUT: Write<StagedPublishRequest> = write("/v1/orgs/{org}/changes/{change}/rollout", Review);
-    /// Which clients have which release of a namespace
+    /// List the clients of a namespace and their releases
     CONFIG_CLIENTS: List<ClientRow> = list("/v1/orgs/{org}/config/{namespace}/clients", Read).by_leader();
-    /// Say which release a client has, and how it is
+    /// Report a client's release and health
     CONFIG_CLIENT_HEARD: Operation<ClientWord, ClientHeard> =
         post("/v1/orgs/{org}/config/{namespace}/clients", May(Read));
-    /// Registries at which an org is logged in, without passwords
+    /// List the registry logins of an org, without passwords
     REGISTRIES: List<RegistryRow> = list("/v1/orgs/{org}/registries", Read);
-    /// Log in at a registry, which is asked whether it takes that
+    /// Verify and store a registry login
     REGISTRY_LOGIN: Write<RegistryLoginRequest> = write("/v1/orgs/{org}/registries", Deploy);
-    /// Log out at a registry
+    /// Remove a registry login
     REGISTRY_LOGOUT: Order = order("/v1/orgs/{org}/registries/{registry}", Deploy).method("DELETE");
-    /// The webhooks of an org
+    /// List the webhooks of an org
     WEBHOOKS: List<WebhookRow> = list("/v1/orgs/{org}/webhooks", ReadServer);
-    /// Make a webhook; its key is in this answer only
+    /// Create a webhook; its key is returned only once
     WEBHOOK_CREATE: Write<WebhookRequest> = write("/v1/orgs/{org}/webhooks", Arrange);
     /// Delete a webhook
     WEBHOOK_DELETE: Order = order("/v1/orgs/{org}/webhooks/{webhook}", Arrange).method("DELETE");
-    /// Sign messages with another key, which is in this answer only
+    /// Rotate a webhook's signing key; the key is returned only once
     WEBHOOK_KEY: Order = order("/v1/orgs/{org}/webhooks/{webhook}/key", Arrange);
-    /// Send something to a webhook
+    /// Send a test message to a webhook
     WEBHOOK_TEST: Order = order("/v1/orgs/{org}/webhooks/{webhook}/test", Arrange);
-    /// Send again what was given up
+    /// Retry the failed deliveries of a webhook
     WEBHOOK_RETRY: Order = order("/v1/orgs/{org}/webhooks/{webhook}/retry", Arrange);
-    /// What a webhook got, and what it did not get
+    /// List the deliveries of a webhook
     WEBHOOK_DELIVERIES: List<DeliveryRow> =
         list("/v1/orgs/{org}/webhooks/{webhook}/deliveries", ReadServer).by_leader();
-    /// The notification channels of an org
+    /// List the notification channels of an org
     CHANNELS: List<ChannelRow> = list("/v1/orgs/{org}/channels", ReadServer);
     /// Create a notification channel
     CHANNEL_CREATE: Write<ChannelRequest> = write("/v1/orgs/{org}/channels", Arrange);
@@ -329,31 +329,31 @@ operations! {
     CHANNEL_TEST: Order = order("/v1/orgs/{org}/channels/{channel}/test", Arrange);
     /// Delete a notification channel
     CHANNEL_DELETE: Act = guarded("/v1/orgs/{org}/channels/{channel}/delete");
-    /// Begin a change of a namespace
+    /// Create a draft change
     DRAFT: Write<DraftRequest> = write("/v1/orgs/{org}/config/{namespace}/changes", Configure);
-    /// Changes of configuration, the newest first
+    /// List configuration changes, newest first
     CHANGES: List<ChangeRow> =
         list("/v1/orgs/{org}/changes", Read)
             .query(&["cursor", "limit", "namespace", "open", "mine", "at_least"]);
-    /// One change, with its difference
+    /// Get a change with its diff
     CHANGE: One<ChangeView> = one("/v1/orgs/{org}/changes/{change}").query(&["cursor", "at_least"]);
-    /// Edit a change: it is a draft again
+    /// Edit a change and return it to draft
     CHANGE_EDIT: Write<ChangeEdit> = write("/v1/orgs/{org}/changes/{change}", Configure);
-    /// Have a change reviewed
+    /// Submit a change for review
     CHANGE_SUBMIT: Order = order("/v1/orgs/{org}/changes/{change}/submit", Configure);
-    /// Say something about a change
+    /// Comment on a change
     CHANGE_COMMENT: Write<CommentRequest> = write("/v1/orgs/{org}/changes/{change}/comment", Review);
-    /// Approve a change as it was looked at
+    /// Approve the reviewed revision of a change
     CHANGE_APPROVE: Write<ApproveRequest> = write("/v1/orgs/{org}/changes/{change}/approve", Review);
-    /// Say no to a change
+    /// Reject a change
     CHANGE_REJECT: Write<RejectRequest> = write("/v1/orgs/{org}/changes/{change}/reject", Review);
-    /// Give a change up
+    /// Withdraw a change
     CHANGE_WITHDRAW: Write<WithdrawRequest> = write("/v1/orgs/{org}/changes/{change}/withdraw", Review);
-    /// Have a change published at a time
+    /// Schedule the publication of a change
     CHANGE_SCHEDULE: Write<ScheduleRequest> = write("/v1/orgs/{org}/changes/{change}/schedule", Review);
     /// Publish an approved change
     CHANGE_PUBLISH: Order = order("/v1/orgs/{org}/changes/{change}/publish", Review);
-    /// Publish a change that nobody approved
+    /// Publish a change without approval (break-glass)
     CHANGE_BREAK_GLASS: Act = guarded("/v1/orgs/{org}/changes/{change}/break-glass");
 }
 

@@ -1,5 +1,4 @@
-//! The secrets of an environment on the wire. Values go in, and come out in one place only: the answer to a
-//! request to reveal one.
+//! The secrets of an environment. Users can read a value only with a reveal request.
 
 use crate::pagination::{Cell, Column, Listed};
 use serde::{Deserialize, Serialize};
@@ -10,13 +9,13 @@ use std::{
 use types::{DeployId, EnvId, InstanceId, Name, SecretKey, Timestamp};
 use utoipa::ToSchema;
 
-/// A secret value on its way. Printing it for debugging shows nothing of it.
+/// A secret value. It is redacted in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(transparent)]
 pub struct SecretText(String);
 
 impl SecretText {
-    /// What somebody gave.
+    /// Wraps a secret value.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -33,24 +32,24 @@ impl fmt::Debug for SecretText {
     }
 }
 
-/// Make the next version of an environment's secrets: all of this, or nothing.
+/// Create the next version of an environment's secrets, atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SecretsRequest {
-    /// What is set, by name.
+    /// The secrets to set, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<SecretKey, SecretText>,
-    /// What is taken away.
+    /// The secrets to remove.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub unset: BTreeSet<SecretKey>,
 }
 
-/// Go back to what an earlier version had. That makes a new one.
+/// Restore an earlier version as a new version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SecretsRollbackRequest {
-    /// Which; absent means the one before.
+    /// The version to restore. Defaults to the previous one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
 }
@@ -59,20 +58,20 @@ pub struct SecretsRollbackRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevealRequest {
-    /// Which.
+    /// The secret's name.
     pub name: SecretKey,
 }
 
-/// The secrets of an environment, without their values, and where each version is.
+/// The secrets of an environment, without values, and the version that each instance has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretsStatus {
     /// The newest version; zero if there is none.
     pub version: u32,
-    /// What it has.
+    /// The secrets in that version.
     pub secrets: Vec<SecretRow>,
-    /// What a deploy waits for.
+    /// Missing secrets that a deploy waits for.
     pub missing: Vec<SecretKey>,
-    /// The deploy that carries the newest version, while it is under way.
+    /// The deploy that is rolling out the newest version, if any.
     pub deploy: Option<DeployId>,
     /// Instances, each with the version it has.
     pub instances: Vec<SecretsInstance>,
@@ -87,9 +86,9 @@ pub struct SecretRow {
     pub version: u32,
     /// Who set it.
     pub by: String,
-    /// When.
+    /// When it was set.
     pub at: Timestamp,
-    /// Whether the release that is wanted requires it.
+    /// Whether the desired release requires it.
     pub required: bool,
 }
 
@@ -98,11 +97,11 @@ pub struct SecretRow {
 pub struct SecretsInstance {
     /// Its id.
     pub id: InstanceId,
-    /// The process it is a copy of.
+    /// Its process.
     pub process: Name,
     /// The node it is on.
     pub node: Name,
-    /// Where it is in its life.
+    /// Its lifecycle state.
     pub state: String,
     /// The version; absent if it was placed before there was one.
     pub version: Option<u32>,
@@ -113,36 +112,36 @@ pub struct SecretsInstance {
 pub struct SecretsVersionRow {
     /// Its number.
     pub version: u32,
-    /// Who made it.
+    /// Who created it.
     pub by: String,
-    /// When.
+    /// When it was created.
     pub at: Timestamp,
-    /// What it has.
+    /// The names of its secrets.
     pub names: Vec<SecretKey>,
-    /// Those of them that were set with it.
+    /// The secrets that this version set.
     pub set: Vec<SecretKey>,
-    /// The earlier version whose values it took over.
+    /// The earlier version that it restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub back_to: Option<u32>,
     /// How many instances have it now.
     pub instances: u32,
 }
 
-/// Every data key is wrapped by the newest master key.
+/// The result of a key rotation: all data keys are wrapped by the newest master key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KeyRotated {
     /// The name of that master key.
     pub master_key: String,
     /// How many data keys there are.
     pub keys: u64,
-    /// How many of them were wrapped anew.
+    /// How many of them were rewrapped.
     pub anew: u64,
-    /// Members that do not have it, or gave no answer: no secret opens there without it.
+    /// Members that lack the key or did not respond. They cannot decrypt secrets without it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacking: Vec<String>,
 }
 
-/// How a node asks for the secrets of an instance it has.
+/// A node's request for the secrets of one of its instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSecretsQuery {
     /// The environment.

@@ -1,13 +1,12 @@
-//! Where a server is, and by what it is known.
+//! A server's address and pinned fingerprint.
 //!
 //! ```text
 //!   http://127.0.0.1:7070                      a server of this machine, known by its socket (see `local_socket`)
 //!   https://10.0.0.5:7070#sha256=3f…           known by the fingerprint of its authority's certificate
 //!   https://holdfast.example                   known by a name and the roots that this machine trusts
 //! ```
-//! The fingerprint is that of the certificate authority of a cluster, which all of its members share, or
-//! of the very certificate that is shown. Nothing but it counts then: no name, no date of the authority,
-//! no root of this machine.
+//! The fingerprint is that of the cluster's certificate authority or of the server's own certificate. With a
+//! fingerprint nothing else is checked: not the name, the authority's dates or this machine's roots.
 
 use crate::local_socket;
 use rustls::{
@@ -28,9 +27,9 @@ use std::{
     sync::Arc,
 };
 
-/// What is said after the fingerprint that a server should have.
+/// The text after the expected fingerprint in an error.
 pub(crate) const EXPECTED: &str = " is expected of it";
-/// What stands before a fingerprint.
+/// The prefix of a fingerprint.
 const KIND: &str = "sha256=";
 
 /// SHA-256 over a certificate, in DER.
@@ -38,7 +37,7 @@ const KIND: &str = "sha256=";
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
-    /// That of a certificate.
+    /// The fingerprint of a certificate.
     pub fn of(certificate: &[u8]) -> Self {
         Self(Sha256::digest(certificate).into())
     }
@@ -74,12 +73,12 @@ impl FromStr for Fingerprint {
     }
 }
 
-/// A server's address, and what it is known by.
+/// A server's address and pinned fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Without a slash at its end.
+    /// Without a trailing slash.
     pub url: String,
-    /// The only authority or certificate that is believed; none means that of the machine's roots.
+    /// The only trusted authority or certificate; if none, the machine's roots are trusted.
     pub pin: Option<Fingerprint>,
 }
 
@@ -94,8 +93,7 @@ impl FromStr for Place {
     type Err = String;
 
     /// # Errors
-    /// It is no URL of a server, names no fingerprint where there should be one, or would show a token to
-    /// a network.
+    /// The URL is invalid, has a malformed fingerprint, or would send a token unencrypted over a network.
     fn from_str(text: &str) -> Result<Self, String> {
         let (url, pin) = match text.split_once('#') {
             Some((url, pin)) => (url, Some(pin.parse::<Fingerprint>()?)),
@@ -122,7 +120,7 @@ impl FromStr for Place {
 }
 
 impl Place {
-    /// The port that it is reached on, named or not.
+    /// The explicit or default port.
     pub fn port(&self) -> Option<u16> {
         reqwest::Url::parse(&self.url).ok()?.port_or_known_default()
     }
@@ -142,7 +140,7 @@ impl Place {
         Some(if is_six { six } else { four })
     }
 
-    /// Whether both mean the same address, whatever they are known by.
+    /// Whether both have the same address, ignoring fingerprints.
     pub fn is_at(&self, other: &Self) -> bool {
         let at = |place: &Self| place.url.split_once("://").map(|(_, at)| at.to_owned());
         at(self) == at(other)
@@ -167,7 +165,7 @@ pub(crate) fn pinned(pin: Fingerprint) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// Believes one authority, or one certificate.
+/// Trusts one authority or one certificate.
 #[derive(Debug)]
 struct Known {
     pin: Fingerprint,

@@ -17,13 +17,13 @@ pub struct ViewRow {
     pub checkpoint: EventId,
     /// A hash over its whole content: equal content, equal fingerprint.
     pub fingerprint: String,
-    /// Why it was set aside, if it was.
+    /// Why it is quarantined, if it is.
     pub quarantined: Option<String>,
     /// Events in the log that are not in it yet.
     pub behind: u64,
 }
 
-/// A view folded anew from the first event, against the one that was live.
+/// A view rebuilt from the first event, compared with the live one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RebuildAnswer {
     /// Always *executed*.
@@ -36,63 +36,63 @@ pub struct RebuildAnswer {
     pub after: String,
     /// Whether they are equal.
     pub equal: bool,
-    /// How many events were folded.
+    /// How many events were replayed.
     pub events: u64,
 }
 
-/// That the process answers.
+/// The liveness response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Live {
     /// Always true.
     pub live: bool,
 }
 
-/// Whether the server can do its work, and who it is.
+/// The readiness and role of the server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Ready {
-    /// Whether it takes writes.
+    /// Whether it accepts writes.
     pub ready: bool,
-    /// What it is in its cluster: `leader` with a log of its own.
+    /// Its role in the cluster; `leader` for a standalone server.
     pub role: String,
-    /// The authority it writes under.
+    /// Its current epoch.
     pub epoch: Epoch,
     /// The last event that is durable.
     pub head: EventId,
     /// The last event that every view has.
     pub applied: EventId,
-    /// Why it is not ready, or what is wrong though it is.
+    /// Why it is not ready, or a warning if it is.
     pub reason: Option<String>,
 }
 
-/// What runs here.
+/// The server's version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Version {
     /// The version of Holdfast.
     pub version: String,
-    /// The API it speaks.
+    /// The API version.
     pub api: String,
     /// The identity of the log.
     pub cluster: String,
-    /// The server's time; absent from one that does not tell it.
+    /// The server's time, if it reports one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
 }
 
-/// Who the bearer of the token is.
+/// The caller's identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Whoami {
     /// The principal, as events name it.
     pub principal: String,
-    /// The name of the member that it is.
+    /// The user's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Name>,
-    /// What it may do.
+    /// Its role.
     pub role: TokenRole,
     /// The org it is bound to; absent means all.
     pub org: Option<Name>,
     /// The token used; absent in a session.
     pub token: Option<TokenId>,
-    /// When the token ends by itself; absent means never.
+    /// When the token expires; absent means never.
     pub expires: Option<Timestamp>,
     /// The identity of the log.
     pub cluster: String,

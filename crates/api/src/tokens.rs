@@ -6,30 +6,30 @@ use std::{fmt, str::FromStr};
 use types::{DurationMs, Name, Timestamp, TokenId};
 use utoipa::ToSchema;
 
-/// What a token may do.
+/// A role, which determines permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenRole {
     /// Everything.
     Owner,
-    /// Everything but owners, their tokens, and new members of the cluster.
+    /// Everything except managing owners and their tokens, and adding cluster members.
     Admin,
-    /// Deploys, works on nodes, and does guarded acts.
+    /// Deploys, operates nodes and runs guarded acts.
     Operator,
     /// Deploys, scales and rolls back.
     Developer,
-    /// Reads apps and what runs of them.
+    /// Reads apps and their instances.
     Viewer,
-    /// Reads events, requests, audit and who may get in.
+    /// Reads events, requests, the audit log, users and tokens.
     Auditor,
 }
 
 impl TokenRole {
-    /// All of them, from the one that may most.
+    /// All roles, the most privileged first.
     pub const ALL: [Self; 6] =
         [Self::Owner, Self::Admin, Self::Operator, Self::Developer, Self::Viewer, Self::Auditor];
 
-    /// The word on the wire and on the command line.
+    /// Its name in the API and on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Owner => "owner",
@@ -57,21 +57,21 @@ impl FromStr for TokenRole {
     }
 }
 
-/// Make a token. The answer's `result.secret` is the only time its secret is seen.
+/// Create a token. Its secret is returned only once, in `result.secret`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
-    /// What people call it.
+    /// Its name.
     pub name: Name,
-    /// What it may do.
+    /// Its role.
     pub role: TokenRole,
     /// The org it is bound to; absent means all.
     #[serde(default)]
     pub org: Option<Name>,
-    /// How long it lives.
+    /// How long it is valid.
     pub expires_in: DurationMs,
-    /// Makes it a service principal, which confirms the guarded acts named here and no others, as in
-    /// `confirm:cluster.promote`. Absent means that it is no service principal.
+    /// Makes it a service principal that may confirm only the listed guarded acts, as in `confirm:cluster.promote`.
+    /// Omit it for an ordinary token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
 }
@@ -81,36 +81,36 @@ pub struct TokenRequest {
 pub struct TokenRow {
     /// Its id.
     pub id: TokenId,
-    /// What people call it.
+    /// Its name.
     pub name: Name,
-    /// What it may do.
+    /// Its role.
     pub role: TokenRole,
     /// The org it is bound to; absent means all.
     pub org: Option<Name>,
-    /// When it was made.
+    /// When it was created.
     pub created: Timestamp,
-    /// When it ends by itself; absent means never.
+    /// When it expires; absent means never.
     pub expires: Option<Timestamp>,
     /// Whether it was revoked.
     pub revoked: bool,
-    /// The member whose own it is.
+    /// The user who owns it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Name>,
-    /// What it may confirm, if it is a service principal's.
+    /// Its scopes, if it is a service principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
 }
 
-/// Make a token of the caller's own. The answer's `result.secret` is the only time its secret is seen.
+/// Create a personal token. Its secret is returned only once, in `result.secret`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OwnTokenRequest {
-    /// What people call it.
+    /// Its name.
     pub name: Name,
-    /// What it may do, at most what its holder may; absent means the same.
+    /// Its role, at most the caller's. Defaults to the caller's.
     #[serde(default)]
     pub role: Option<TokenRole>,
-    /// How long it lives.
+    /// How long it is valid.
     pub expires_in: DurationMs,
 }
 

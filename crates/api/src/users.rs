@@ -9,13 +9,13 @@ use std::fmt;
 use types::{DurationMs, Name, PersonId, Timestamp};
 use utoipa::ToSchema;
 
-/// A password on its way. Printing it for debugging shows nothing of it.
+/// A password. It is redacted in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(transparent)]
 pub struct Password(String);
 
 impl Password {
-    /// What somebody typed.
+    /// Wraps a password.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -32,87 +32,87 @@ impl fmt::Debug for Password {
     }
 }
 
-/// Begin a session.
+/// Log in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginRequest {
-    /// The member's name.
+    /// The user name.
     pub name: String,
-    /// Its password.
+    /// The password.
     pub password: Password,
 }
 
-/// A session. Its secret is in the cookie that came with this answer.
+/// A session. Its secret is in the cookie of this response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LoginAnswer {
     /// Who logged in.
     pub person: PersonId,
-    /// Its name.
+    /// The user name.
     pub name: Name,
-    /// What it may do.
+    /// The user's role.
     pub role: TokenRole,
     /// To be sent with every write, in the header `Holdfast-Csrf`.
     pub csrf: String,
-    /// After how long without a request it ends.
+    /// The idle timeout.
     pub idle: DurationMs,
-    /// When it ends, used or not.
+    /// When the session expires, regardless of use.
     pub ends: Timestamp,
 }
 
-/// Add a member to the caller's org.
+/// Add a user to the caller's org.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonRequest {
-    /// What it logs in as; one of a kind on the server.
+    /// The login name, unique on the server.
     pub name: Name,
-    /// What it may do.
+    /// The role.
     pub role: TokenRole,
-    /// What it logs in with; absent for one that is to log in by way of a provider only.
+    /// The password. Omit it for a user who logs in only through a provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<Password>,
 }
 
-/// Somebody whom an OpenID provider knows.
+/// An identity at an OpenID provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonIdentity {
-    /// The provider's URL, exactly as it says itself.
+    /// The provider's issuer URL, exactly as the provider reports it.
     pub issuer: String,
-    /// What the provider calls the person by (`sub`): no name and no address, which can go to others.
+    /// The `sub` claim. Not a name or an email address, which can be reassigned.
     pub subject: String,
 }
 
-/// Give a member another role, another password, or both.
+/// Change a user's role, password or both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonChange {
     /// The new role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<TokenRole>,
-    /// The new password. Whoever is logged in with the old one is not any more.
+    /// The new password. Sessions opened with the old one end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<Password>,
 }
 
-/// A member of an org.
+/// A user of an org.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PersonRow {
     /// Its id, as events name it.
     pub id: PersonId,
-    /// What it logs in as.
+    /// The login name.
     pub name: Name,
-    /// What it may do.
+    /// The role.
     pub role: TokenRole,
     /// The org it belongs to.
     pub org: Name,
     /// When it was added.
     pub added: Timestamp,
-    /// How many living tokens it has.
+    /// The number of valid tokens.
     pub tokens: u64,
-    /// Whether it has a password to log in with.
+    /// Whether the user has a password.
     #[serde(default)]
     pub password: bool,
-    /// Whom it may log in as by way of a provider.
+    /// The linked OpenID identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<PersonIdentity>,
 }
@@ -121,9 +121,9 @@ pub struct PersonRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PasswordChange {
-    /// The present one.
+    /// The current password.
     pub current: Password,
-    /// The new one.
+    /// The new password.
     pub password: Password,
 }
 

@@ -1,4 +1,4 @@
-//! Webhooks: servers of others that hear what happens to configuration, and what they are told.
+//! Webhooks: external receivers of configuration events, and their messages.
 
 use crate::{
     ByWhom,
@@ -8,18 +8,18 @@ use serde::{Deserialize, Serialize};
 use types::{ChangeId, Epoch, EventId, Name, NamespacePath, Timestamp, WebhookId};
 use utoipa::ToSchema;
 
-/// Make a webhook. Its key is in the receipt, and in no other answer.
+/// Create a webhook. Its signing key is returned only in the receipt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookRequest {
-    /// What it is called.
+    /// Its name.
     pub name: Name,
-    /// Where messages are sent: `http:` or `https:`, and on the internet, unless a server allows more.
+    /// The `http:` or `https:` URL. It must be a public address unless the server allows others.
     pub url: String,
-    /// Kinds of events that it hears of, as `change.published`, or families of them, as `change`; none: all.
+    /// The event kinds to send, such as `change.published`, or families, such as `change`. Empty means all.
     #[serde(default)]
     pub events: Vec<String>,
-    /// Only what happens in this namespace and below it.
+    /// Only events in this namespace and below it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub below: Option<NamespacePath>,
 }
@@ -29,55 +29,55 @@ pub struct WebhookRequest {
 pub struct WebhookRow {
     /// Its id.
     pub id: WebhookId,
-    /// What it is called.
+    /// Its name.
     pub name: Name,
-    /// Where it is.
+    /// Its URL.
     pub url: String,
-    /// Kinds or families of events that it hears of; none: all.
+    /// The event kinds or families that it receives. Empty means all.
     pub events: Vec<String>,
-    /// Only what happens in this namespace and below it.
+    /// Only events in this namespace and below it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub below: Option<NamespacePath>,
     /// The number of its key: 1, 2, 3, …
     pub key: u32,
-    /// Events that it has not got yet.
+    /// The number of pending events.
     pub waiting: u64,
-    /// Events that were given up and can be sent again.
+    /// The number of events that ran out of attempts and can be retried.
     pub given_up: u64,
-    /// Events that it will never get: too many waited.
+    /// The number of events dropped because too many were pending.
     pub forgotten: u64,
-    /// Events that it got.
+    /// The number of delivered events.
     pub delivered: u64,
-    /// When it got the last of them.
+    /// The time of the last delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Timestamp>,
-    /// Why it is only tried now and then.
+    /// Why it is suspended and only tried occasionally.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended: Option<String>,
 }
 
-/// What became of an event that was for a webhook.
+/// The delivery state of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeliveryState {
-    /// It is to be sent, or is being sent.
+    /// Pending or being sent.
     Waiting,
-    /// It was sent, and the answer was a success.
+    /// Delivered.
     Arrived,
-    /// It was sent, and is sent again.
+    /// The attempt failed and will be retried.
     Failed,
-    /// It was sent often enough.
+    /// No attempts are left.
     GivenUp,
 }
 
-/// An event that was for a webhook, or one time that it was sent.
+/// An event for a webhook, or one attempt to deliver it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeliveryRow {
-    /// Which event.
+    /// The event.
     pub event: EventId,
-    /// What became of it.
+    /// Its delivery state.
     pub state: DeliveryState,
-    /// How often it was sent by then.
+    /// The number of attempts so far.
     pub tries: u32,
     /// When it was sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,40 +87,40 @@ pub struct DeliveryRow {
     pub why: Option<String>,
 }
 
-/// What a webhook is told: what happened, where and by whom, and never a value.
+/// A webhook message: the event, its namespace and its actor. It never contains a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WebhookMessage {
-    /// The number of the event: the same however often it is sent, and rising in one log.
+    /// The event number. It is the same in retries, and increases within one log.
     pub event: EventId,
-    /// The epoch that it was written in: a log that has lost its end counts on from there in a higher one.
+    /// The epoch of the event. A log that has lost its tail reuses event numbers in a higher epoch.
     pub epoch: Epoch,
-    /// The identity of the log that it is of: another one, as after a restore from a backup, has numbers of its own.
+    /// The identity of the log. Another log, as after a restore, has its own event numbers.
     pub log: String,
-    /// What happened, as `change.approved`.
+    /// The event kind, such as `change.approved`.
     pub kind: String,
     /// When, in milliseconds since 1970.
     pub at: Timestamp,
     /// The org.
     pub org: Name,
-    /// Where.
+    /// The namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<NamespacePath>,
-    /// The change that it is about.
+    /// The change, if the event is about one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeId>,
-    /// What the change is called.
+    /// The change's title.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
-    /// Where the change is in its life since.
+    /// The change's stage after the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<String>,
-    /// The release that it is about.
+    /// The release, if the event is about one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u32>,
-    /// Who did it; absent if it came about by itself.
+    /// The actor; absent for automatic events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<ByWhom>,
-    /// The path, at any server, where more is told to whoever may know.
+    /// The API path with details, on any server. It requires authorization.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
 }

@@ -13,7 +13,8 @@
 //! - Making one never waits for the writer of the log, nor the writer for it.
 //! - Nothing in the store can be read or changed unseen without the key: objects are bound to their
 //!   cluster, their name and their order.
-//! - A place belongs to one cluster. Whoever else is told it is refused, and changes nothing there.
+//! - A place belongs to one cluster. Any other cluster is refused and changes nothing there.is told it is refused, and
+//!   changes nothing there.
 //! - A restored log ends at a batch's border, has the chain that the old one had there, and an identity
 //!   of its own. A directory that is half restored is no log.
 

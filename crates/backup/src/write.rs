@@ -9,7 +9,7 @@
 //! Invariants:
 //!
 //! - A manifest is written only when every object it names was read back from the store and is right.
-//! - Killed anywhere, this leaves objects that nobody names, and every older backup as it was.
+//! - A crash at any point leaves only unreferenced objects, and every older backup intact.
 //! - One part of the log is in memory at a time.
 
 use crate::{

@@ -41,7 +41,7 @@ pub struct KeyChange {
     pub after: Option<Arc<ValueRow>>,
 }
 
-/// News are older than what is known already: whoever told them lags behind.
+/// An update is older than the current state: the server that sent it lags behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutOfDate;
 

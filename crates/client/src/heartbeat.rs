@@ -49,8 +49,8 @@ impl Heartbeat {
         std::future::pending().await
     }
 
-    /// Says that it does not stay, so that nobody misses it, and what is wrong, unless both were heard. Not for long:
-    /// the program wants to end.
+    /// Sends a last heartbeat with any problem, unless already reported, so that the client is not reported missing.
+    /// The timeout is short because the program is exiting.
     pub(crate) async fn end(&mut self) {
         self.stays = false;
         let trouble = self.trouble.borrow().as_deref().map(short);

@@ -38,7 +38,7 @@ pub(crate) enum Kind {
     Choice(&'static [(&'static str, &'static str)]),
 }
 
-/// Why somebody does something.
+/// The reason for an action.
 pub(crate) const REASON: Field = Field::new("reason", "Reason", Kind::Text);
 
 impl Field {

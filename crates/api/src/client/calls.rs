@@ -60,7 +60,7 @@ impl Client {
         }
     }
 
-    /// Writes, under a request id that names the intent. Operations without a body take `&()`.
+    /// Sends a write with its request id. Operations without a body take `&()`.
     pub async fn write<I: Serialize, O: DeserializeOwned>(
         &self,
         operation: Operation<I, O>,
@@ -72,7 +72,7 @@ impl Client {
         self.wire.json(if operation.declared().body.is_some() { call.json(body) } else { call }).await
     }
 
-    /// Writes what needs no body.
+    /// Sends a write without a body.
     pub async fn order<O: DeserializeOwned>(
         &self,
         operation: Operation<(), O>,

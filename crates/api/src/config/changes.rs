@@ -1,85 +1,85 @@
-//! Changes of configuration on the wire: drafted, reviewed, published.
+//! Configuration changes: drafted, reviewed, published.
 
 use crate::{ByWhom, EditBody, PutBody, ValueRow};
 use serde::{Deserialize, Serialize};
 use types::{ChangeId, ConfigKey, EventId, NamespacePath, Timestamp};
 use utoipa::ToSchema;
 
-/// Begin a change.
+/// Create a draft change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DraftRequest {
-    /// What people will call it.
+    /// Its title.
     pub title: String,
-    /// What it changes.
+    /// Its edits.
     pub edits: Vec<EditBody>,
 }
 
-/// Edit a change; it is a draft again.
+/// Edit a change. It returns to draft.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeEdit {
-    /// Another title.
+    /// The new title.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
-    /// Edits in the place of those of the same keys.
+    /// Edits to add. They replace earlier edits of the same keys.
     #[serde(default)]
     pub edits: Vec<EditBody>,
-    /// Keys that it is not to touch any more.
+    /// Keys to remove from the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drop: Vec<ConfigKey>,
-    /// Take the versions that are there now as those that every edit was made on.
+    /// Rebase all edits on the current versions.
     #[serde(default)]
     pub rebase: bool,
 }
 
-/// Say something about a change.
+/// Comment on a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CommentRequest {
-    /// What.
+    /// The comment.
     pub text: String,
 }
 
-/// Approve what was looked at, and nothing else.
+/// Approve exactly the revision that was reviewed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApproveRequest {
-    /// The revision that was looked at.
+    /// The reviewed revision.
     pub revision: u32,
-    /// The hash that it had.
+    /// The hash of that revision.
     pub hash: String,
 }
 
-/// Say no to a revision.
+/// Reject a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RejectRequest {
-    /// The revision that was looked at.
+    /// The reviewed revision.
     pub revision: u32,
-    /// Why.
+    /// The reason.
     pub reason: String,
 }
 
-/// Give a change up.
+/// Withdraw a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WithdrawRequest {
-    /// Why.
+    /// The reason.
     #[serde(default)]
     pub reason: String,
 }
 
-/// Publish an approved change at a time.
+/// Schedule the publication of an approved change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScheduleRequest {
-    /// When, in milliseconds since 1970; absent takes the schedule away.
+    /// The time, in milliseconds since 1970. Omit it to cancel the schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
 }
 
-/// Which changes of an org.
+/// Filters and paging for the changes of an org.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangesQuery {
     /// The `next` of the page before.
@@ -94,7 +94,7 @@ pub struct ChangesQuery {
     /// Only those that are neither published nor withdrawn.
     #[serde(default)]
     pub open: bool,
-    /// Only those in review that the asker may approve and has not approved yet.
+    /// Only those in review that the caller may approve and has not approved yet.
     #[serde(default)]
     pub mine: bool,
     /// Wait until the view has reached this event.
@@ -102,7 +102,7 @@ pub struct ChangesQuery {
     pub at_least: Option<EventId>,
 }
 
-/// Where a change is in its life.
+/// The lifecycle stage of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the words of the life cycle, each told in the domain")]
@@ -116,7 +116,7 @@ pub enum ChangeStage {
 }
 
 impl ChangeStage {
-    /// As people read it.
+    /// Its display name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Draft => "draft",
@@ -134,105 +134,106 @@ impl ChangeStage {
 pub struct ChangeRow {
     /// Its id.
     pub id: ChangeId,
-    /// Where its keys are.
+    /// Its namespace.
     pub namespace: NamespacePath,
-    /// What people call it.
+    /// Its title.
     pub title: String,
     /// Who drafted it.
     pub author: ByWhom,
-    /// Where it is in its life.
+    /// Its lifecycle stage.
     pub stage: ChangeStage,
-    /// How often it was submitted.
+    /// The revision: how many times it was submitted.
     pub revision: u32,
-    /// Of its content as it was submitted last, in digits: what an approval names. Absent before.
+    /// The hash of the last submitted content, which an approval must name. Absent before the first submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
     /// How many keys it touches.
     pub keys: u32,
-    /// How many approvals count now; of one that is closed, how many it had.
+    /// The number of valid approvals; for a closed change, the number it had.
     pub approvals: u8,
-    /// How many it needs; of one that is closed, none.
+    /// The number of required approvals; zero for a closed change.
     pub needed: u8,
     /// When it will be published.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled: Option<Timestamp>,
-    /// Why it was not published when it should have been.
+    /// Why the scheduled publication failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended: Option<String>,
-    /// What it waits for though its time has come. It is published by itself after that.
+    /// What delays a publication that is due. It is published automatically afterwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
-    /// The release that it is.
+    /// The release that published it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u32>,
     /// When it was drafted.
     pub drafted: Timestamp,
-    /// When something last happened to it.
+    /// When it was last updated.
     pub changed: Timestamp,
-    /// The event of that: what `ETag` and `If-Match` name.
+    /// The event of the last update, used in `ETag` and `If-Match`.
     pub event: EventId,
 }
 
 impl ChangeRow {
-    /// Whether reviewers still have to do with it. A stricter rule holds for what was approved before it, too.
+    /// Whether it needs more approvals. A stricter rule also applies to changes that were already approved.
     pub fn awaits_approvals(&self) -> bool {
         self.stage == ChangeStage::InReview
             || self.stage == ChangeStage::Approved && self.approvals < self.needed
     }
 }
 
-/// One key of a change: what it was made on, what holds now, what is proposed.
+/// One key of a change, with its base, current and proposed values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ThreeWayRow {
-    /// Which key.
+    /// The key.
     pub key: ConfigKey,
-    /// The version that it was made on; zero for none.
+    /// The version that the edit is based on; zero for none.
     pub base_version: u32,
     /// The namespace's own value in that version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<ValueRow>,
-    /// The version that is there now; zero for none.
+    /// The current version; zero for none.
     pub now_version: u32,
-    /// The value that holds now, its own or an inherited one.
+    /// The current effective value, own or inherited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub now: Option<ValueRow>,
-    /// What is proposed.
+    /// The proposed edit.
     pub proposed: PutBody,
-    /// The inherited value that would show again, if that is proposed and there is one.
+    /// The inherited value that the edit would restore, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited: Option<ValueRow>,
 }
 
-/// Something that happened to a change.
+/// An entry in the history of a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangeStepRow {
-    /// What: `drafted`, `edited`, `submitted`, `approved`, `commented`, …
+    /// The step: `drafted`, `edited`, `submitted`, `approved`, `commented`, …
     pub what: String,
-    /// Which event.
+    /// The event.
     pub event: EventId,
-    /// When.
+    /// The time.
     pub at: Timestamp,
-    /// Who did it; absent if it came about by itself.
+    /// The actor; absent for automatic steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<ByWhom>,
-    /// A comment, a reason, a time.
+    /// The comment, reason or scheduled time.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
 }
 
 impl ChangeStepRow {
-    /// What happened, as people read it: `break-glass`.
+    /// The display name of the step, such as `break-glass`.
     pub fn told(&self) -> String {
         self.what.replace('_', "-")
     }
 }
 
-/// A step that a change can take from where it is, and whether whoever asks may take it now.
+/// A possible next step of a change, and whether the caller may take it now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OpenStepRow {
-    /// Which: `submit`, `approve`, `reject`, `schedule`, `publish` or `withdraw`, the last word of its path.
+    /// The step, as in the last segment of its path: `submit`, `approve`, `reject`, `schedule`, `publish` or
+    /// `withdraw`.
     pub step: String,
-    /// What keeps them from it; absent if nothing does.
+    /// Why the caller cannot take it; absent if the caller can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why_not: Option<String>,
 }
@@ -240,7 +241,7 @@ pub struct OpenStepRow {
 /// One change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeQuery {
-    /// The `next` of the answer before: more keys of the same change.
+    /// The `next` of the previous response, to get more keys of the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<ConfigKey>,
     /// Wait until the view has reached this event.
@@ -248,19 +249,19 @@ pub struct ChangeQuery {
     pub at_least: Option<EventId>,
 }
 
-/// A change with all there is to look at before it is approved.
+/// A change with everything needed to review it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ChangeView {
     /// The change.
     pub change: ChangeRow,
-    /// Its keys in order, as many as one answer takes.
+    /// One page of its keys, in order.
     pub edits: Vec<ThreeWayRow>,
-    /// The `cursor` of the answer with the keys that come next.
+    /// The `cursor` for the next page of keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<ConfigKey>,
-    /// How it went, the oldest first.
+    /// Its history, oldest first.
     pub steps: Vec<ChangeStepRow>,
-    /// What can become of it next; nothing of one that is published or withdrawn.
+    /// Possible next steps; empty if it is published or withdrawn.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open_steps: Vec<OpenStepRow>,
 }

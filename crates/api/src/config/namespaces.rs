@@ -1,53 +1,53 @@
-//! Namespaces of configuration and their settings.
+//! Configuration namespaces and their settings.
 
 use crate::TokenRole;
 use serde::{Deserialize, Serialize};
 use types::{ByteSize, EventId, Name, NamespaceId, NamespacePath};
 use utoipa::ToSchema;
 
-/// People of a namespace, its reviewers or its writers: whoever has one of these roles, and the people named.
+/// The reviewers or writers of a namespace: users with one of the roles, and the named users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReviewersBody {
     /// Roles.
     #[serde(default)]
     pub roles: Vec<TokenRole>,
-    /// Names of members.
+    /// User names.
     #[serde(default)]
     pub people: Vec<Name>,
 }
 
-/// What a namespace says about itself. What is absent is inherited.
+/// The settings of a namespace. Absent settings are inherited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceSettings {
-    /// Whether values may be written without a change that was reviewed.
+    /// Whether values may be written without a reviewed change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub direct: Option<bool>,
     /// How many approvals a change needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approvals: Option<u8>,
-    /// Whether only members approve, and never what they wrote themselves.
+    /// Whether only users may approve, and never their own changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub four_eyes: Option<bool>,
-    /// Who approves and publishes.
+    /// Who may approve and publish.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reviewers: Option<ReviewersBody>,
-    /// Who writes values, and drafts, edits and submits changes.
+    /// Who may write values, and draft, edit and submit changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writers: Option<ReviewersBody>,
-    /// At most so many values.
+    /// The maximum number of values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entries: Option<u32>,
-    /// At most so many bytes of values.
+    /// The maximum total size of values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<ByteSize>,
 }
 
 impl NamespaceSettings {
-    /// How values come to be where these settings hold, as people read it.
+    /// Describes how values are written under these settings.
     pub fn written(&self) -> String {
-        // Where four eyes are asked for, nothing goes without an approval.
+        // The four-eyes rule requires at least one approval.
         let least = u8::from(self.four_eyes == Some(true));
         match (self.direct, self.approvals.unwrap_or_default().max(least)) {
             (Some(true), _) => "directly".to_owned(),
@@ -73,37 +73,37 @@ pub enum SettingName {
     Inherits,
 }
 
-/// Make a namespace.
+/// Create a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceRequest {
-    /// Where: `shop/prod/eu`. What is in front of the last name must be there.
+    /// Its path, such as `shop/prod/eu`. The parent must exist.
     pub path: NamespacePath,
-    /// What it inherits from; absent means what is in front of the last name, if anything is.
+    /// The namespace to inherit from. Defaults to the parent, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherits: Option<NamespacePath>,
-    /// What it is for.
+    /// Its description.
     #[serde(default)]
     pub description: String,
-    /// What it says about itself.
+    /// Its own settings.
     #[serde(default)]
     pub settings: NamespaceSettings,
 }
 
-/// Change what a namespace says about itself. What is absent stays as it is.
+/// Update a namespace. Absent fields are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceChange {
-    /// What it inherits from.
+    /// The namespace to inherit from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherits: Option<NamespacePath>,
-    /// What it is for.
+    /// Its description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Settings that it is to have.
+    /// Settings to set.
     #[serde(default)]
     pub settings: NamespaceSettings,
-    /// Settings that it is to inherit again; `inherits`: from what is in front of its last name.
+    /// Settings to inherit again. `inherits` resets the inheritance to the parent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherit: Vec<SettingName>,
 }
@@ -113,32 +113,32 @@ pub struct NamespaceChange {
 pub struct NamespaceRow {
     /// Its id.
     pub id: NamespaceId,
-    /// Where it is.
+    /// Its path.
     pub path: NamespacePath,
-    /// What it inherits from.
+    /// The namespace it inherits from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherits: Option<NamespacePath>,
-    /// What it is for.
+    /// Its description.
     pub description: String,
-    /// What it says about itself.
+    /// Its own settings.
     pub settings: NamespaceSettings,
-    /// What holds in it: its own settings and inherited ones, none absent.
+    /// Its effective settings, own and inherited. All fields are present.
     pub effective: NamespaceSettings,
-    /// Whose schema holds in it.
+    /// The namespace whose schema applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema_of: Option<NamespacePath>,
     /// The number of its newest release; zero before the first.
     pub release: u32,
-    /// Why that one, which not everybody has yet, goes no further by itself.
+    /// Why the rollout of that release is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// How many values of its own it has.
+    /// The number of its own values.
     pub values: u32,
-    /// Bytes of those.
+    /// Their total size in bytes.
     pub bytes: u64,
     /// How many changes are open.
     pub open_changes: u32,
-    /// The event that last changed its settings, schema or what it inherits from: what `If-Match` names.
+    /// The event that last changed its settings, schema or inheritance, used in `If-Match`.
     pub changed: EventId,
 }
 

@@ -1,4 +1,4 @@
-//! Releases of a namespace: compared, and rolled back.
+//! Releases of a namespace: comparison and rollback.
 
 use crate::{ByWhom, ValueRow};
 use serde::{Deserialize, Serialize};
@@ -10,20 +10,20 @@ use utoipa::ToSchema;
 pub struct PublicationRow {
     /// 1, 2, 3, …
     pub release: u32,
-    /// The event that made it.
+    /// The event that created it.
     pub event: EventId,
-    /// When.
+    /// When it was published.
     pub at: Timestamp,
     /// Who wrote or published it.
     pub by: ByWhom,
-    /// The change that it is; none for a direct write.
+    /// The change that it published; absent for a direct write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeId>,
-    /// What is said of it.
+    /// Its note.
     pub note: String,
     /// How many keys it touched.
     pub keys: u32,
-    /// Why nobody's approval was asked, where that was so.
+    /// The reason for bypassing approval, for a break-glass release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub break_glass: Option<String>,
 }
@@ -31,10 +31,10 @@ pub struct PublicationRow {
 /// Which two releases to compare.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareQuery {
-    /// The older one; zero is before the first. Absent: the one before `to`.
+    /// The older release; zero is the state before the first. Defaults to the one before `to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u32>,
-    /// The newer one. Absent: the newest.
+    /// The newer release. Defaults to the newest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u32>,
     /// The `next` of the page before.
@@ -42,35 +42,34 @@ pub struct CompareQuery {
     pub cursor: Option<String>,
 }
 
-/// A key that two releases of a namespace have different.
+/// A key that differs between two releases of a namespace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ComparedRow {
-    /// Which key.
+    /// The key.
     pub key: ConfigKey,
     /// The older value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<ValueRow>,
-    /// The newer one.
+    /// The newer value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<ValueRow>,
 }
 
-/// Go back to what a namespace was at an earlier release: as its next one or, where changes are reviewed, as
-/// a draft.
+/// Roll a namespace back to an earlier release. This creates a new release, or a draft if changes need review.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigRollbackRequest {
-    /// Which release.
+    /// The release to restore.
     pub release: u32,
-    /// Why; stands in the history.
+    /// A note for the history.
     #[serde(default)]
     pub note: String,
-    /// If more is different than one write can have: go back by as much as it can, in order of keys. The same
-    /// with another request id goes on, until nothing is different.
+    /// If the difference is too large for one write, roll back as many keys as fit, in key order. Repeat with a new
+    /// request id until no difference is left.
     #[serde(default)]
     pub in_steps: bool,
-    /// In which stages it goes out; without any everybody gets it at once, whatever the namespace says. They are
-    /// refused with `in_steps`, for only one release goes out at a time, and where the way back is a draft.
+    /// The rollout stages. Without stages all clients get it at once, regardless of the namespace's default. Stages are
+    /// refused with `in_steps`, because only one rollout runs at a time, and if the rollback creates a draft.
     #[serde(default, skip_serializing_if = "Stages::is_empty")]
     pub stages: Stages,
 }

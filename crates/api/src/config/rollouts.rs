@@ -1,7 +1,7 @@
-//! Releases of configuration that go out in stages, and which client has which one.
+//! Staged rollouts of configuration releases, and the release that each client has.
 //!
-//! Stages are text: `canary-1,canary-2;10%:10m;50%:30m`. In each stage are clients by name and a share of all;
-//! it lasts as long as it says, or until somebody moves it on. After the last everybody has the release.
+//! Stages are text: `canary-1,canary-2;10%:10m;50%:30m`. A stage has named clients and a percentage of all clients. It
+//! lasts for its bake time, or until it is promoted. After the last stage all clients have the release.
 
 use crate::{ByWhom, ConditionBody, EditBody};
 use serde::{Deserialize, Serialize};
@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use types::{ClientId, ConfigKey, DurationMs, EventId, NamespacePath, Stages, Timestamp};
 use utoipa::ToSchema;
 
-/// Say how the releases of a namespace go out that do not say it themselves.
+/// Set the default rollout stages of a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StagesRequest {
-    /// In which stages; empty text has everybody get them at once, and `null` as is inherited.
+    /// The stages. An empty string releases to all clients at once; `null` inherits the stages.
     pub stages: Option<Stages>,
 }
 
@@ -21,55 +21,54 @@ pub struct StagesRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StagedPublishRequest {
-    /// In which stages; empty text has everybody get it at once.
+    /// The stages. An empty string releases to all clients at once.
     pub stages: Stages,
 }
 
-/// Write values directly, in stages: all of them, or none.
+/// Write values atomically without review, and roll them out in stages.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StagedWriteRequest {
-    /// What is to change.
+    /// The edits.
     pub edits: Vec<EditBody>,
-    /// Why; stands in the history.
+    /// A note for the history.
     #[serde(default)]
     pub note: String,
-    /// In which stages; empty text has everybody get it at once.
+    /// The stages. An empty string releases to all clients at once.
     pub stages: Stages,
-    /// Keys that are not written, each with what it must be: otherwise nothing is.
+    /// Preconditions on keys that are not written. If one fails, nothing is written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub only_if: Vec<ConditionBody>,
 }
 
-/// What is to become of a release that goes out.
+/// An action on a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutAct {
-    /// One stage further; after the last, to everybody.
+    /// Advance one stage; after the last stage, release to all clients.
     Promote,
-    /// To everybody, whatever stages are left.
+    /// Release to all clients, skipping the remaining stages.
     Finish,
-    /// No further by itself.
+    /// Stop advancing automatically.
     Pause,
-    /// Further by itself again.
+    /// Advance automatically again.
     Resume,
-    /// Back to what was there before, for everybody and at once: that is the next release.
+    /// Restore the previous values for all clients at once, as a new release.
     Abort,
 }
 
-/// Move a release on that goes out, or end it.
+/// Advance, pause or end a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RolloutRequest {
-    /// What to do.
+    /// The action.
     pub act: RolloutAct,
-    /// The release that was looked at.
+    /// The release that the caller expects to be rolling out.
     pub release: u32,
-    /// The stage that was looked at, counted from 1: wanted to promote, so that two who ask at once move it
-    /// once.
+    /// The expected stage, counted from 1. Required to promote, so that concurrent requests advance only one stage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<u8>,
-    /// Why; wanted to pause.
+    /// The reason. Required to pause.
     #[serde(default)]
     pub why: String,
 }
@@ -77,99 +76,99 @@ pub struct RolloutRequest {
 /// One stage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StageRow {
-    /// Clients that get it by name.
+    /// Named clients that get the release.
     pub clients: Vec<ClientId>,
-    /// Of a hundred clients, so many get it.
+    /// The percentage of clients that get the release.
     pub percent: u8,
-    /// How long it lasts; absent: until somebody moves it on.
+    /// The bake time; if absent, the stage lasts until it is promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bake: Option<DurationMs>,
 }
 
-/// A release that goes out in stages.
+/// A staged rollout of a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RolloutRow {
-    /// Which release.
+    /// The release being rolled out.
     pub release: u32,
-    /// The one that everybody else has.
+    /// The release that the other clients have.
     pub older: u32,
     /// All its stages.
     pub stages: Vec<StageRow>,
-    /// The one it is in, counted from 1.
+    /// The current stage, counted from 1.
     pub stage: u8,
-    /// When it came there, or went on after a pause.
+    /// When it entered this stage, or was resumed.
     pub since: Timestamp,
-    /// When it goes further if clients are well; absent if somebody has to say so.
+    /// When it advances if clients are healthy; absent if it must be promoted manually.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Timestamp>,
-    /// Why it goes no further by itself.
+    /// Why it is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
     /// Who published it.
     pub by: ByWhom,
     /// The keys that it touches.
     pub keys: Vec<ConfigKey>,
-    /// The event that began it.
+    /// The event that started it.
     pub begun: EventId,
 }
 
-/// How releases of a namespace go out, and what goes out now.
+/// The default stages of a namespace, and its current rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RolloutAnswer {
-    /// The stages of releases that name none, its own or inherited ones; empty: everybody gets them at once.
+    /// The default stages, own or inherited. If empty, all clients get releases at once.
     pub stages: Stages,
-    /// What goes out, if anything does.
+    /// The current rollout, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutRow>,
 }
 
-/// What a client says about itself: at once when something of it changes, and every 30 seconds.
+/// A client's heartbeat, sent on every status change and every 30 seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClientWord {
-    /// Who it is: one of a kind in the namespace, and the same after a restart.
+    /// The client id: unique in the namespace and stable across restarts.
     pub client: ClientId,
-    /// The event of the newest news that it has taken.
+    /// The event of the last update that it applied.
     pub event: EventId,
-    /// The release of the namespace that came with them.
+    /// The namespace release of that update.
     pub release: u32,
-    /// What is wrong since; absent if it is well.
+    /// Its current problem; absent if it is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// Whether it goes on to speak until it says a word without this: if it falls silent before, it is not well.
+    /// Whether more heartbeats follow. If set, a client that goes silent counts as unhealthy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stays: bool,
 }
 
-/// A word was taken.
+/// The response to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClientHeard {
-    /// The release that this client is to have now.
+    /// The release that this client should have now.
     pub release: u32,
 }
 
-/// A client that has spoken lately.
+/// A client with a recent heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClientRow {
-    /// Who it is.
+    /// The client id.
     pub client: ClientId,
     /// The namespace that it reads.
     pub namespace: NamespacePath,
-    /// The release of it that it runs.
+    /// The release that it runs.
     pub release: u32,
-    /// The one that it is to have.
+    /// The release that it should run.
     pub wanted: u32,
-    /// The event of the newest news that it has taken.
+    /// The event of the last update that it applied.
     pub event: EventId,
-    /// What is wrong, if it is not well.
+    /// Its problem, if it is unhealthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// How old its word is, in milliseconds.
+    /// The age of its last heartbeat, in milliseconds.
     pub age_ms: u64,
 }
 
 impl ClientRow {
-    /// How many of these clients run which release, and how many of them are not well: a line for each.
+    /// One line per release: how many of these clients run it, and how many of them are unhealthy.
     pub fn totals(rows: &[Self]) -> Vec<String> {
         let mut totals = BTreeMap::<(&NamespacePath, u32), (usize, usize)>::new();
         for row in rows {

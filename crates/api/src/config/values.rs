@@ -4,104 +4,104 @@ use serde::{Deserialize, Serialize};
 use types::{ClientId, ConfigKey, EventId, Name, NamespacePath, Timestamp, ValueKind};
 use utoipa::ToSchema;
 
-/// A value, as it is written.
+/// A value to write.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with the value in it, as in {\"value\": 5}")]
 pub struct ValueBody {
-    /// What it is. Absent: a JSON string, number or boolean is that; with line breaks a string is text;
-    /// all else is JSON.
+    /// Its type. By default JSON strings, numbers and booleans keep their type, strings with line breaks are text, and
+    /// anything else is JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ValueKind>,
     /// The value.
     #[schema(value_type = Object)]
     pub value: serde_json::Value,
-    /// What it is for. Absent: what it said before.
+    /// Its description; unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Names to find it by. Absent: those it had before.
+    /// Its tags; unchanged if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<Vec<Name>>,
 }
 
-/// What is to become of a key.
+/// An operation on a key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PutBody {
-    /// It has this value.
+    /// Set the value.
     Set(ValueBody),
-    /// It has none, and none is inherited.
+    /// Delete the value and hide any inherited one.
     Delete,
-    /// The namespace says nothing of it any more: what is inherited shows again.
+    /// Remove the override, so that the inherited value applies.
     Inherit,
 }
 
-/// One key's part of a write or a change.
+/// The edit of one key in a write or a change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EditBody {
-    /// Which key.
+    /// The key.
     pub key: ConfigKey,
-    /// What is to become of it.
+    /// The operation.
     pub put: PutBody,
-    /// The version that it must have now; zero if it must have no value.
+    /// The expected current version; zero if the key must have no value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<u32>,
 }
 
-/// What another key must be for a write to be made.
+/// A precondition on another key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConditionBody {
-    /// Which key.
+    /// The key.
     pub key: ConfigKey,
-    /// The version that it must have now; zero if it must have no value.
+    /// The expected current version; zero if the key must have no value.
     pub expect: u32,
 }
 
-/// Write values directly: all of them, or none.
+/// Write values atomically without review.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WriteRequest {
-    /// What is to change.
+    /// The edits.
     pub edits: Vec<EditBody>,
-    /// Why; stands in the history.
+    /// A note for the history.
     #[serde(default)]
     pub note: String,
-    /// Keys that are not written, each with what it must be: otherwise nothing is.
+    /// Preconditions on keys that are not written. If one fails, nothing is written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub only_if: Vec<ConditionBody>,
 }
 
-/// The value that a namespace has for a key, its own or an inherited one.
+/// The effective value of a key in a namespace, own or inherited.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ValueRow {
     /// Its key.
     pub key: ConfigKey,
-    /// What it is.
+    /// Its type.
     pub kind: ValueKind,
     /// The value.
     #[schema(value_type = Object)]
     pub value: serde_json::Value,
-    /// What it is for.
+    /// Its description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
-    /// Names to find it by.
+    /// Its tags.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<Name>,
-    /// The namespace that has it.
+    /// The namespace that defines it.
     pub from: NamespacePath,
     /// Its version there: 1, 2, 3, …
     pub version: u32,
-    /// The release of that namespace that it came with.
+    /// The release of that namespace that published it.
     pub release: u32,
-    /// The event that published it: what `ETag` and `If-Match` name.
+    /// The event that published it, used in `ETag` and `If-Match`.
     pub event: EventId,
-    /// The namespace whose value would hold without this one. Said where values are listed, and nowhere else.
+    /// The namespace whose value this one overrides. Present in lists of values only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shadows: Option<NamespacePath>,
 }
 
-/// Which values, and as they were when.
+/// Filters, paging and the point in time for reading values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValuesQuery {
     /// The `next` of the page before.
@@ -119,16 +119,16 @@ pub struct ValuesQuery {
     /// Only keys, descriptions and readable values with this text in them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search: Option<String>,
-    /// What held with this release of the namespace when it was published, inherited values too.
+    /// The effective values, including inherited ones, when this release was published.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u32>,
-    /// What held at this event.
+    /// The effective values at this event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<EventId>,
-    /// Which client reads: while a release goes out in stages, it decides which one is read.
+    /// The client id. During a staged rollout it selects the release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientId>,
-    /// `rows`, or all of them as one document: `json`, `yaml`, `toml`, `dotenv`. Absent: what `Accept` says.
+    /// `rows`, or a document format: `json`, `yaml`, `toml`, `dotenv`. Defaults to the `Accept` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<String>,
     /// Wait until the view has reached this event.
@@ -136,7 +136,7 @@ pub struct ValuesQuery {
     pub at_least: Option<EventId>,
 }
 
-/// Which values of all namespaces of an org.
+/// A search for values in all namespaces of an org.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchQuery {
     /// The `next` of the page before.
@@ -156,10 +156,10 @@ pub struct SearchQuery {
     pub at_least: Option<EventId>,
 }
 
-/// For whom a value is explained.
+/// Parameters for explaining a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainQuery {
-    /// Which client reads.
+    /// The client id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientId>,
     /// Wait until the view has reached this event.
@@ -167,19 +167,19 @@ pub struct ExplainQuery {
     pub at_least: Option<EventId>,
 }
 
-/// One value, and as it was when.
+/// Parameters for reading one value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueQuery {
     /// This version of the namespace's own value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
-    /// The value that held at this event, inherited or not.
+    /// The effective value at this event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<EventId>,
-    /// Which client reads.
+    /// The client id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientId>,
-    /// `row`, or the value itself: `raw`. Absent: what `Accept` says.
+    /// `row`, or `raw` for the bare value. Defaults to the `Accept` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<String>,
     /// Wait until the view has reached this event.
@@ -187,50 +187,50 @@ pub struct ValueQuery {
     pub at_least: Option<EventId>,
 }
 
-/// What is said of a write of one value beside the value.
+/// Parameters for writing one value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueWriteQuery {
-    /// What the bytes of a body that is no JSON are. Absent: `string` or `text` for text, else `binary`.
+    /// The type of a body that is not JSON. Defaults to `string` or `text` for text, otherwise `binary`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ValueKind>,
-    /// Why; stands in the history.
+    /// A note for the history.
     #[serde(default)]
     pub note: String,
-    /// Of a deletion: have what is inherited show again, instead of hiding it.
+    /// For a deletion: restore the inherited value instead of hiding it.
     #[serde(default)]
     pub inherit: bool,
 }
 
-/// What one namespace says of a key, on the way from the one that was asked.
+/// The state of a key in one namespace of the inheritance chain.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LayerRow {
-    /// Which namespace.
+    /// The namespace.
     pub namespace: NamespacePath,
-    /// What it says.
+    /// Its effect on the key.
     pub says: LayerSays,
     /// Its value, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<ValueRow>,
 }
 
-/// What a namespace says of a key, seen from one that inherits from it.
+/// The effect of a namespace on a key in an inheritance chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LayerSays {
-    /// Its value holds.
+    /// Its value is the effective one.
     Holds,
-    /// It has a say, and a nearer namespace says something else.
+    /// A nearer namespace overrides it.
     Shadowed,
-    /// It hides what would be inherited from further away.
+    /// It hides the inherited value.
     Deletes,
-    /// It said something once and says nothing any more.
+    /// Its override was removed.
     Inherits,
-    /// It never said anything.
+    /// It never set the key.
     Nothing,
 }
 
 impl LayerSays {
-    /// As people read it.
+    /// Its display name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Holds => "this holds",
@@ -242,12 +242,12 @@ impl LayerSays {
     }
 }
 
-/// A person or program that did something, by the name that people know.
+/// The user or program that performed an action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ByWhom {
     /// Its id, as events name it.
     pub id: String,
-    /// The member's name, or that of the token.
+    /// The name of the user or token.
     pub name: String,
 }
 
@@ -256,21 +256,21 @@ pub struct ByWhom {
 pub struct VersionRow {
     /// 1, 2, 3, …
     pub version: u32,
-    /// The release that it came with.
+    /// The release that published it.
     pub release: u32,
-    /// What the key became: `set`, `deleted` or `inherited`.
+    /// The operation: `set`, `deleted` or `inherited`.
     pub became: String,
-    /// What its value is, if it got one.
+    /// The type of the value, if one was set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ValueKind>,
-    /// Bytes of the value.
+    /// The size of the value in bytes.
     pub bytes: u32,
-    /// SHA-256 of the value, in digits; none if it has none.
+    /// The SHA-256 of the value in hexadecimal; absent if there is no value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// The event that published it.
     pub event: EventId,
-    /// When.
+    /// When it was published.
     pub at: Timestamp,
     /// Who wrote or published it.
     pub by: ByWhom,

@@ -5,57 +5,55 @@ use serde::{Deserialize, Serialize};
 use types::{ClientId, ConfigKey, DurationMs, Epoch, EventId};
 use utoipa::ToSchema;
 
-/// Where a watch goes on.
+/// The position that a watch resumes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchQuery {
-    /// The event of the last news that the client has. Absent: begin with everything that holds now.
+    /// The event of the client's last update. If absent, the watch starts with all current values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<EventId>,
-    /// The `log` of the same news. If the server's log is another one, as after a restore from a backup, the
-    /// watch begins with everything again.
+    /// The `log` of that update. If the server's log differs, as after a restore, the watch restarts with all values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
-    /// The `epoch` of the same news: it shows if the log is the same and has lost its end.
+    /// The `epoch` of that update, to detect a log that has lost its tail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Epoch>,
     /// Only keys that begin with this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// Which client watches: while a release goes out in stages, it decides which one is seen.
+    /// The client id. During a staged rollout it selects the release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientId>,
-    /// For one page instead of a stream: wait for news, if there are none yet.
+    /// For a page instead of a stream: wait until there is an update.
     #[serde(default)]
     pub wait: bool,
 }
 
-/// What has changed in a namespace, itself or by what it inherits. News come once each and in order; put
-/// together they are the values that hold.
+/// An update of a namespace's own or inherited values. Updates arrive once each and in order; applying them yields the
+/// effective values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigNews {
-    /// The event that they reflect, and to go on from.
+    /// The event that the update reflects. Resume from it.
     pub event: EventId,
-    /// The epoch that it was written in.
+    /// The epoch of that event.
     #[serde(default)]
     pub epoch: Epoch,
-    /// The identity of the log that it is of.
+    /// The identity of the log.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub log: String,
-    /// The namespace's own newest release then.
+    /// The namespace's newest release at that event.
     pub release: u32,
-    /// Whether `values` is all that there is, so that whatever is not in it is gone.
+    /// Whether `values` is a full snapshot: keys that it omits no longer exist.
     #[serde(default)]
     pub whole: bool,
-    /// They are too large for one message: the next news belong to them, and it is only after the last of
-    /// them that a watch can go on from their event.
+    /// Whether the update continues in the next message. Resume from its event only after the last part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub more: bool,
-    /// The namespace was deleted, and nothing follows. What it had is not listed as gone.
+    /// The namespace was deleted and no updates follow. Its keys are not listed in `gone`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
-    /// Keys with the value that they have now.
+    /// Keys with their current values.
     pub values: Vec<ValueRow>,
-    /// Keys that have none any more.
+    /// Keys that no longer have a value.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gone: Vec<ConfigKey>,
 }
@@ -64,22 +62,21 @@ pub struct ConfigNews {
 /// every JSON parser reads exactly.
 pub const AGE_UNKNOWN: DurationMs = DurationMs::from_ms((1 << 53) - 1);
 
-/// A page of news.
+/// A page of updates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigNewsPage {
-    /// In order; none if nothing has changed.
+    /// Updates in order; empty if nothing has changed.
     pub news: Vec<ConfigNews>,
-    /// What to give as `after` the next time.
+    /// The `after` for the next request.
     pub after: EventId,
-    /// What to give as `epoch`.
+    /// The `epoch` for the next request.
     #[serde(default)]
     pub epoch: Epoch,
-    /// The identity of the log that these events are of: in another log their numbers mean something else,
-    /// and a client that finds one begins anew.
+    /// The identity of the log. Event numbers are not comparable between logs, so a client starts over if it changes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub log: String,
-    /// How old this can be, in milliseconds, if the member that tells it is cut off: others may know more. It is
-    /// 9007199254740991 if the member does not know how old its data is.
+    /// The maximum staleness in milliseconds, if the responding member is partitioned. 9007199254740991 if the member
+    /// does not know the age of its data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
 }

@@ -290,7 +290,7 @@ impl ConfigEvent {
         self.describe().2.copied()
     }
 
-    /// Who did it; none if nobody did, or if only the envelope says it.
+    /// The actor; none for automatic events, or if only the envelope records it.
     pub fn by(&self) -> Option<Who> {
         self.describe().3.copied()
     }

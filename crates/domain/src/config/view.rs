@@ -217,7 +217,7 @@ pub struct StepRow {
     pub what: String,
     /// When, and by which event.
     pub mark: Mark,
-    /// Who did it; none if it came about by itself.
+    /// The actor; none for automatic steps.
     pub by: Option<Who>,
     /// A comment, a reason, a time.
     pub text: Arc<str>,

@@ -9,10 +9,10 @@
 //! - `partial_view_removes_nothing`: an edge that has not been heard of acknowledges nothing, and a
 //!   node that has not been heard of is not lost before its lease would have run out in front of
 //!   this very observer.
-//! - of a process, and of what a route leads to, what is available never falls below the least of what
-//!   is wanted and what was available, by anything a planner does; what somebody confirmed that it has
-//!   to go (a node disabled, an environment deleted) excepted, and what the strategy `recreate` replaces. What it wants
-//!   drained is decided again by what is ready then; what edges have acknowledged is the planner's knowledge alone.
+//! - a planner never reduces the availability of a process, or of a route's backends, below the lesser of the desired
+//!   and the previously available count. Exceptions: confirmed removals (a disabled node, a deleted environment) and
+//!   the strategy `recreate`. A drain is checked again against what is ready when it is decided; only the planner knows
+//!   what edges have acknowledged.
 //! - nothing that serves makes way for a deploy before its first new instance is stable; a deploy that fails leaves as
 //!   many wanted as before. With `recreate` no old instance runs beside a new one, lost nodes excepted.
 //! - bounded: one pass returns at most [`limits::PLAN_STEPS`] steps.

@@ -261,7 +261,7 @@ fn least_manifest(app: Name, reference: String) -> Manifest {
 pub async fn rollback(context: &Context, release: Option<String>, yes: YesArgs) -> Result<(), Failure> {
     let place = context.place()?;
     if release.is_none() {
-        // Said by name, the target is clear; left out, somebody must say yes to wherever it goes.
+        // An implicit target needs confirmation; a named one does not.
         confirm(yes, &format!("roll {place} back to the last release that worked?"))?;
     }
     let request = RollbackRequest { release };

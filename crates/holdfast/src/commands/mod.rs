@@ -210,7 +210,7 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
 
 async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let context = Context::new(global)?;
-    // Whoever logs in is refused for a password, and not for want of a token.
+    // A refused login means a wrong password, not a missing token.
     let has_password = matches!(command, Daily::Login(_));
     let lists = next_step::lists(&command);
     let done = dispatch(command, &context, global).await;

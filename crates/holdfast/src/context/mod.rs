@@ -53,7 +53,7 @@ pub struct Context {
     request_id: Option<RequestId>,
     /// The flags with which a suggested command uses the same servers.
     flags: String,
-    /// Why the saved token is not sent, if that is so.
+    /// Why the saved token is withheld, if it is.
     withheld: Option<String>,
 }
 

@@ -119,7 +119,7 @@ struct Two {
     leader: Option<NodeId>,
     /// Bytes of entries in one answer.
     piece: usize,
-    /// Nobody answers any more after so many questions.
+    /// Peers stop responding after this many requests.
     questions: Mutex<u64>,
 }
 
@@ -286,7 +286,7 @@ impl Life {
 }
 
 impl Life {
-    /// What it promised binds it: its vote, and for whom, and nobody may take it for an older copy.
+    /// It keeps its vote, and peers do not mistake it for an older copy.
     fn is_bound(&self, log: &MemberLog, is_leaders: bool, what: &str) {
         match is_leaders && self.vote.term < Term::new(LEADS) {
             true => {
@@ -343,7 +343,7 @@ fn fm_cfg6_a_byte_flipped_anywhere_is_repaired_to_what_was_promised() {
                 archived += usize::from(path.to_string_lossy().ends_with(".zst"));
                 proven += usize::from(leader.is_none());
             }
-            // Without a leader nobody can say what stood at the end.
+            // Without a leader the tail of the log is unknown.
             Err(NotRepaired::Nobody { .. }) if leader.is_none() => {
                 assert!(is_damaged(&life.disk), "{what}: damaged as it was");
                 let two = Two::new([&life.others[0], &life.others[1]], Some(3));
@@ -359,7 +359,8 @@ fn fm_cfg6_a_byte_flipped_anywhere_is_repaired_to_what_was_promised() {
     );
 }
 
-/// Repaired to a shorter log under a later leader, it is heard by whoever it had acknowledged more to.
+/// A member repaired to a shorter log under a later leader is still accepted by peers to which it had acknowledged
+/// more.
 #[test]
 fn fm_cfg6_a_member_with_less_after_its_repair_is_no_older_copy() {
     let mut shorter = 0;
@@ -455,7 +456,7 @@ fn what_cannot_be_repaired_says_why_and_changes_nothing() {
         life
     };
     let (life, other) = (damaged(4), Life::new(5));
-    // Nobody is there.
+    // No peer is reachable.
     let two = Two::new([&life.others[0], &life.others[1]], Some(2));
     *two.questions.lock().expect("no panics") = 0;
     let error = repair(&life.disk, &two, &AT_ONCE).expect_err("nobody");
@@ -539,7 +540,7 @@ fn a_slow_repair_in_the_middle_outlives_a_question_without_an_answer() {
     life.is_whole(&life.disk, "after the silence");
 }
 
-/// Whoever has no others is told of the damage alone.
+/// A log without peers only reports the damage.
 #[test]
 fn a_log_without_others_is_not_touched() {
     let disk = create(1, id(1));

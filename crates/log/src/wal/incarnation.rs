@@ -6,8 +6,8 @@
 //!
 //! - Its counter: each member keeps, durably, the highest that it has seen of every other, and hears nothing
 //!   that is older. Of two copies that run at once, the first that is heard is the one.
-//! - What it has: whoever was promised a vote or acknowledged an entry remembers it, and a life that begins
-//!   with less is refused, however late it is.
+//! - Its contents: peers remember the votes and acknowledgements they received, and refuse an incarnation that starts
+//!   with less, however recent it is.
 //!
 //! A member that was only cut short by a crash is never refused: what it promised was durable before it said
 //! so. Its log may have become shorter since, but only under a leader of a later term, whose term it has voted

@@ -40,7 +40,7 @@ impl Cluster {
     /// Logs every change until shutdown.
     pub(crate) async fn monitor_health(self, shutdown: CancellationToken) {
         let mut monitor = Monitor::default();
-        // After a start nobody was heard yet.
+        // No peer has been heard from right after a start.
         let mut interval = Duration::from(limits::PEER_CURRENT);
         while shutdown.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
             interval = INTERVAL;

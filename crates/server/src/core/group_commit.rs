@@ -18,7 +18,7 @@ pub(super) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// Waits for nobody.
+    /// Starts without a delay.
     pub(super) fn new() -> Self {
         Self { expected: 0, since: Instant::now(), moment: rt::PreciseTimer::new() }
     }

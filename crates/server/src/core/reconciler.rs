@@ -333,7 +333,7 @@ mod tests {
         events.iter().filter(|envelope| envelope.event.kind() == "change.published").count()
     }
 
-    /// Time goes by itself here while nobody has anything to do, and the clock only when it is told to.
+    /// Tokio's time advances automatically when idle; the wall clock only when the test advances it.
     #[tokio::test(start_paused = true)]
     async fn a_scheduled_change_is_published_once_when_its_time_has_come_and_not_before() {
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
@@ -357,7 +357,7 @@ mod tests {
         running.await.expect("no panic");
     }
 
-    /// Nobody was there when its time came.
+    /// No server was running when it became due.
     #[tokio::test(start_paused = true)]
     async fn what_came_due_while_no_server_ran_is_published_by_the_next_one() {
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));

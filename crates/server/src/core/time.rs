@@ -48,7 +48,7 @@ pub(crate) struct LogClock(Option<Anchor>);
 struct Anchor {
     from: Timestamp,
     since: Instant,
-    /// It is so little ahead that the clocks will catch up.
+    /// The lead is small enough for the clocks to catch up.
     is_slow: bool,
 }
 

@@ -8,8 +8,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use types::ValueKind;
 
-/// Fields that are not hashed: the hash goes into the log, and whoever reads the log could test passwords against a
-/// fast hash.
+/// Fields that are not hashed: the hash goes into the log, and a reader of the log could test passwords against a fast
+/// hash.
 const NOT_HASHED: [&str; 2] = ["password", "current"];
 
 /// The object whose values are not hashed for the same reason. The names of its fields are.

@@ -36,8 +36,8 @@ pub fn openapi() -> utoipa::openapi::OpenApi {
     document.info.title = "Holdfast".to_owned();
     document.info.version = env!("CARGO_PKG_VERSION").to_owned();
     document.info.description = Some(
-        "Writes take an Idempotency-Key (a fresh ULID or UUIDv7 for each intent) and answer with a receipt. \
-         What goes wrong is a problem after RFC 9457 whose code is explained under docs/errors."
+        "Writes take an Idempotency-Key (a new ULID or UUIDv7 for each write) and return a receipt. \
+         Errors are RFC 9457 problems; their codes are explained in docs/errors."
             .to_owned(),
     );
     document.info.license = None;
@@ -153,7 +153,7 @@ fn shape(name: &str) -> Content {
 
 fn problem() -> Response {
     ResponseBuilder::new()
-        .description("What went wrong.")
+        .description("An error.")
         .content(api::Problem::MEDIA_TYPE, shape("Problem"))
         .build()
 }
@@ -200,7 +200,7 @@ fn answer(says: Answer) -> Response {
         }
         Answer::Log => {
             let events = ObjectBuilder::new().schema_type(Type::String).description(Some(
-                "With `follow`: server-sent events; the data of each is what comes next, in base64.",
+                "With `follow`: server-sent events; the data of each is the next chunk, in base64.",
             ));
             let events = ContentBuilder::new().schema(Some(RefOr::T(Schema::Object(events.build())))).build();
             let text = Content::new::<RefOr<Schema>>(None);

@@ -109,7 +109,7 @@ pub(super) fn names(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
     parsed.is_ok_and(|parsed| verify_server_name(&parsed, &server_name(node)).is_ok())
 }
 
-/// The CA of one cluster. Whoever has its key can create members.
+/// The CA of one cluster. Its key is enough to create members.
 pub struct Authority {
     cluster: String,
     certificate: String,

@@ -234,7 +234,7 @@ impl Outbox {
 
     /// Queues a message as soon as there is room.
     pub async fn send(&self, frame: Frame) {
-        // When the connection has ended, nobody waits for the message.
+        // After the connection has ended, the message has no receiver.
         let _ended = self.lane(&frame).send(frame).await;
     }
 }
@@ -344,7 +344,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_short_message_overtakes_a_long_one() {
-        // Room for less than a piece: the writer stands still until somebody reads.
+        // The buffer is smaller than a piece, so the writer blocks until the test reads.
         let (near, mut far) = duplex(1024);
         let (outbox, queue) = outbox();
         assert!(outbox.try_send(Frame::new(1, Kind::Request, vec![1; limits::PEER_MESSAGE])));

@@ -15,7 +15,7 @@ use types::{DurationMs, OrgId, TokenId};
 /// The longest validity of a token that is created over HTTP.
 const LONGEST: DurationMs = DurationMs::from_secs(10 * 366 * 86_400);
 
-/// `{id}` of a token, whoever it belongs to.
+/// `{id}` of a token of any user.
 impl FromPath for TokenId {
     fn find(state: &State, _: &Caller, path: &PathParams) -> Result<Self> {
         let found = path["id"].parse().ok().filter(|id| state.tokens.contains_key(id));

@@ -1,4 +1,4 @@
-//! Configuration as decisions see it: what holds now, what is proposed, and who asks for what.
+//! Configuration state for decisions: current values, proposed changes and their actors.
 //!
 //! Older versions are not here: the log has them, and a view knows where. Invariants, decided before
 //! an event is written:

@@ -1,4 +1,4 @@
-//! Reads of what holds: for whom, one page of effective values, and why a value is what it is.
+//! Reads of effective values: per client, in pages, and with their origin.
 
 use super::{Config, Entry, Held, Namespace, Rollout};
 use crate::config::Value;

@@ -194,7 +194,7 @@ fn input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<In
     Ok(Input { variables, file: text.map(|text| text.render(document)).transpose()? })
 }
 
-/// Why a value is not passed as a variable, if that is so.
+/// Why a value is not passed as a variable, if it is excluded.
 fn exclusion(args: &ExecArgs, name: &str, value: &str) -> Option<String> {
     if is_protected(name) && !args.allow.iter().any(|allowed| allowed == name) {
         return Some(format!(

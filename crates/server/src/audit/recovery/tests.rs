@@ -173,7 +173,7 @@ fn fm_m2_lines_that_are_gone_are_named_until_they_are_put_back_or_moved_away() {
     assert_eq!(world.lines(), ["on", "after a start"]);
 }
 
-/// Nobody had noticed before the server was killed.
+/// The loss was not detected before the server was killed.
 #[test]
 fn fm_m2_a_start_says_which_lines_are_gone_and_goes_on() {
     for (way, take) in WAYS {

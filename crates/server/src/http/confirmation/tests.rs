@@ -45,7 +45,7 @@ struct Target {
     denied: Option<&'static str>,
     /// How often an act of [`RUN`] has run.
     ran: u64,
-    /// How many handlers of it nobody waits for any more, or that have answered.
+    /// How many of its handlers have responded or lost their caller.
     left: u64,
 }
 
@@ -299,7 +299,7 @@ async fn whoever_is_turned_away_again_and_again_does_not_fill_the_journal() {
         world.confirm("robot", "no such token", &body()).await.expect_err("no scope");
     }
     assert_eq!(world.journal().len() as u64, limits::FLOOD_LINES);
-    // Of somebody else it is still told.
+    // An attempt by another user is still recorded.
     world.confirm("ann", "no such token", &body()).await.expect_err("no token");
     assert_eq!(world.journal().len() as u64, limits::FLOOD_LINES + 1);
 }
@@ -540,8 +540,8 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     panic!("{what}");
 }
 
-/// From the moment its token is used up, an act is the server's to finish: also if whoever confirmed it hangs up
-/// while the confirmation is still on its way to the disk.
+/// Once its token is consumed, the server finishes an act, even if the caller disconnects before the confirmation is
+/// durable.
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_hangs_up_while_the_confirmation_becomes_durable_stops_nothing() {
     let world = World::start().await;

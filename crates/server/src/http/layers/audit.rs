@@ -346,7 +346,7 @@ mod tests {
         Watched { http: http.clone(), operation, attempt: Attempt::default(), parts: Some(parts) }
     }
 
-    /// What is counted of a call that fails before anybody is let in, as at a member that knows no leader.
+    /// What is counted for a call that fails before authentication, as on a member without a leader.
     fn of_failure(http: &Http, token: Option<&str>) -> Option<String> {
         let mut watched = watched(http, token);
         let parts = watched.parts.take().expect("its head");

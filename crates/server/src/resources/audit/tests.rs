@@ -140,7 +140,7 @@ fn the_last_rows_end_where_reading_on_begins() {
     let rows: Vec<u64> = merged.rows.iter().map(|(_, row)| row.last_event.get()).collect();
     assert_eq!(rows, [8, 8, 9]);
     assert_eq!((at(&cursor, None), at(&cursor, Some(Some(ONE))), at(&cursor, Some(Some(TWO)))), (9, 4, 3));
-    // Whoever loses the stream before the first of them gets these again, and none before.
+    // A reader that disconnects before the first of them gets these again, and no earlier ones.
     let start = merged.start;
     assert_eq!((at(&start, None), at(&start, Some(Some(ONE))), at(&start, Some(Some(TWO)))), (8, 4, 1));
 }

@@ -31,7 +31,7 @@ impl FromPath for UserRef {
         let found = id.and_then(|id| Some(Self { id, found: state.people.get(&id)?.clone() }));
         let found = found.filter(|user| user.found.org == org);
         let user = found.ok_or_else(|| missing(format_args!("member {name}")))?;
-        // Whoever sets a password or an identity can log in with it, and has the role of that user.
+        // Setting a password or an identity lets the caller log in with that user's role.
         caller.must_cover(user.found.role)?;
         Ok(user)
     }

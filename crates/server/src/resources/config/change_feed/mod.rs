@@ -148,7 +148,7 @@ impl ChangeFeed {
         subscribers.topic.clone()
     }
 
-    /// Changes whenever the permissions of anybody change.
+    /// Changes whenever any permission changes.
     pub(crate) fn permissions_version(&self) -> u64 {
         self.0.permissions_version.load(Ordering::Acquire)
     }

@@ -14,7 +14,7 @@ use types::{Epoch, NamespacePath, OrgId, Timestamp, ValueKind};
 const ORG: OrgId = OrgId::from_u128(1);
 const AT: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 
-/// A log that takes commands, and whoever watches.
+/// A log that accepts commands, and its watchers.
 struct Scene {
     core: Core,
     hub: ChangeFeed,

@@ -117,7 +117,7 @@ fn a_token_says_for_itself_neither_that_it_needs_no_key_nor_which() {
         Err(InvalidToken::Key),
         "a key of its own"
     );
-    // The public key as the secret of a code that whoever knows it can make.
+    // An HMAC with the public key as its secret, which any attacker can compute.
     let said =
         format!("{}.{}", encoded(json!({ "alg": "HS256" }).to_string()), encoded(claims().to_string()));
     let secret = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.0.public_key().as_ref());
