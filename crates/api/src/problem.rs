@@ -73,7 +73,7 @@ impl utoipa::PartialSchema for Code {
     fn schema() -> RefOr<Schema> {
         let words = Self::ALL.iter().map(|code| code.as_str());
         let schema = ObjectBuilder::new().schema_type(Type::String).enum_values(Some(words));
-        schema.description(Some("What went wrong, for programs.")).into()
+        schema.description(Some("The machine-readable problem code.")).into()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The door to the disk: what storage code may do, and nothing else.
+//! The disk abstraction: the only operations that storage code may use.
 //!
 //! The contract is the weakest that real file systems keep:
 //!

@@ -1,21 +1,21 @@
-//! Places in the course of an act at which a test may end or stop this very process.
+//! Failpoints: points in an operation at which a test may kill or stop this process.
 //!
-//! Between two of them lies one step that may or may not have happened when a process dies. In a build
-//! with debug assertions, `HOLDFAST_KILL_AT` names a file; while it holds the name of a boundary, the
-//! process that reaches it removes the file and sends itself SIGKILL. A number after the name lets it be
-//! reached so often first, and a last word `stop` sends SIGSTOP instead. Nothing of this is in a release.
+//! Between two failpoints lies one step that may or may not have happened when a process dies. In builds with debug
+//! assertions, `HOLDFAST_KILL_AT` names a file. If it holds the name of a failpoint, the process that reaches it
+//! removes the file and sends itself SIGKILL. A number after the name sets how often it is reached first, and a final
+//! `stop` sends SIGSTOP instead. Release builds contain none of this.
 //!
 //! ```text
 //! promotion.told 3        the third answer of a voter kills
 //! handover.caught_up stop the process stands still there until somebody has it go on
 //! ```
 //!
-//! Not the `fail` crate: it has no action that kills, its points are free text that nobody checks, and
-//! what is armed is read once at the start, so that each boundary would need processes of its own.
+//! The `fail` crate does not fit: it has no action that kills, its points are unchecked strings, and it reads its
+//! configuration once at startup, so each failpoint would need its own processes.
 
 macro_rules! boundaries {
     ($($(#[$what:meta])* $variant:ident = $name:literal,)*) => {
-        /// A boundary. See the top of this file.
+        /// A failpoint; see the module documentation.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Failpoint {
             $($(#[$what])* $variant,)*
@@ -25,7 +25,7 @@ macro_rules! boundaries {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// What a test calls it.
+            /// Its name in tests.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)*
@@ -42,25 +42,25 @@ boundaries! {
     PromotionTold = "promotion.told",
     /// A majority would vote for the candidate.
     PromotionValidated = "promotion.validated",
-    /// The epoch of the candidate is committed, and nobody was told.
+    /// The candidate's epoch is committed, but not reported yet.
     PromotionSucceeded = "promotion.succeeded",
     /// A voter is asked whether it would vote.
     PromiseAsked = "promise.asked",
-    /// A confirmation stands in the journal, and nothing was done yet.
+    /// A confirmation is in the journal, and the act has not started.
     ActConfirmed = "act.confirmed",
-    /// What came of an act stands in the journal, and nobody was told.
+    /// The outcome of an act is in the journal, but not reported yet.
     ActEnded = "act.ended",
     /// A candidate's own vote is not durable yet.
     VoteOwn = "vote.own",
-    /// It is durable, and nobody was asked for another.
+    /// It is durable, and no other vote was requested yet.
     VoteOwnDurable = "vote.own.durable",
     /// A voter's vote for another is not durable yet.
     VoteGiven = "vote.given",
     /// It is durable, and was not answered.
     VoteGivenDurable = "vote.given.durable",
-    /// An election is won, and the entry that opens the epoch is not handed over.
+    /// An election is won, and the entry that opens the epoch is not submitted.
     EpochOpening = "epoch.opening",
-    /// It is handed over to the log of the new leader, and not durable anywhere.
+    /// It is submitted to the new leader's log, and not durable anywhere.
     EpochAppended = "epoch.appended",
     /// It is durable at the new leader, and not known to be committed.
     EpochDurable = "epoch.durable",
@@ -74,58 +74,58 @@ boundaries! {
     HandoverTold = "handover.told",
     /// The target has noted why it is to lead, and not answered.
     HandoverExpected = "handover.expected",
-    /// What was under way at the old leader is answered; it begins nothing new.
+    /// The old leader has answered its requests in flight and accepts no new ones.
     HandoverDrained = "handover.drained",
-    /// The target has everything.
+    /// The target has caught up.
     HandoverCaughtUp = "handover.caught_up",
-    /// The target is asked to stand, and has not begun.
+    /// The target is asked to start an election, and has not begun.
     HandoverTaking = "handover.taking",
-    /// The target has answered that it stands.
+    /// The target has confirmed that it starts an election.
     HandoverAsked = "handover.asked",
     /// The epoch of the target is committed at the old leader.
     HandoverTaken = "handover.taken",
-    /// A record is known to be damaged, and nobody was asked for what is lost.
+    /// A damaged record is detected, and no peer was asked for it yet.
     RepairBegun = "repair.begun",
-    /// Some of what is lost was given, and lies aside.
+    /// Some lost entries are fetched and staged.
     RepairTaken = "repair.taken",
-    /// Everything is there, and the damaged files are kept.
+    /// All lost entries are fetched, and the damaged files are quarantined.
     RepairKept = "repair.kept",
-    /// It is durable that the damaged files are to be replaced.
+    /// The marker for replacing the damaged files is durable.
     RepairMarked = "repair.marked",
     /// One of them is replaced.
     RepairReplaced = "repair.replaced",
-    /// All are, and what says that they are to be is still there.
+    /// All are replaced, and the marker still exists.
     RepairDone = "repair.done",
-    /// One that asked to join is a member, and was not told.
+    /// A joining server is a member, but was not told yet.
     MemberAdmitted = "member.admitted",
-    /// A write was read and let in, and is not handed to the sequencer.
+    /// A write is parsed and authorized, and not submitted to the sequencer.
     WriteReceived = "write.received",
     /// A batch with a request is decided, and not handed to the log.
     WriteDecided = "write.decided",
-    /// Such a batch is durable, and nobody was told.
+    /// Such a batch is durable, but not acknowledged yet.
     WriteDurable = "write.durable",
     /// The verdict on a write is known to its handler, and not answered.
     WriteAnswered = "write.answered",
     /// An act was explained, and its token is not handed out yet.
     ActExplained = "act.explained",
-    /// The token of an act is used up, and its confirmation stands nowhere yet.
+    /// The token of an act is consumed, and the confirmation is not recorded yet.
     ActJudged = "act.judged",
-    /// An act was done, and what came of it does not stand in the journal.
+    /// An act is executed, and its outcome is not in the journal yet.
     ActDone = "act.done",
-    /// A webhook has taken an event, and the log does not say so.
+    /// A webhook has accepted an event, and the delivery is not recorded yet.
     WebhookArrived = "webhook.arrived",
     /// A data key is wrapped by the newest master key, and others may not be.
     KeyWrapped = "key.wrapped",
     /// The command line has a request id for a write, and has sent nothing.
     CallBegun = "call.begun",
-    /// It was shown what an act would do, and nobody has confirmed it.
+    /// It has the explanation of an act, and has not confirmed it.
     CallExplained = "call.explained",
-    /// It knows what came of a write, and has told nobody.
+    /// It has the outcome of a write, and has not printed it.
     CallAnswered = "call.answered",
 }
 
 impl Failpoint {
-    /// Says that this process is here. It may not survive that; see the top of this file.
+    /// Marks this failpoint as reached, which may kill or stop the process.
     #[inline]
     pub fn reached(self) {
         #[cfg(debug_assertions)]
@@ -143,7 +143,7 @@ mod armed {
         sync::{Mutex, OnceLock, PoisonError},
     };
 
-    /// What a file asks for: which boundary, how often it is reached until then, and to stand still only.
+    /// Parses the file: the failpoint, its count, and whether to stop instead of kill.
     fn asked(text: &str) -> Option<(&str, u32, bool)> {
         let mut words = text.split_whitespace();
         let name = words.next()?;
@@ -154,7 +154,7 @@ mod armed {
 
     pub(super) fn look(at: Failpoint) {
         static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
-        // Two that are reached at once count one after the other.
+        // Serializes the counting of failpoints that are reached concurrently.
         static COUNTING: Mutex<()> = Mutex::new(());
         let Some(file) = FILE.get_or_init(|| std::env::var_os("HOLDFAST_KILL_AT").map(PathBuf::from)) else {
             return;

@@ -1,12 +1,10 @@
-//! The only doors to disk, clock, randomness and tasks, each real and simulated.
+//! Abstractions of disk, clock, randomness and tasks, each real and simulated.
 //!
-//! Code that goes through these doors can be run by the simulator on a disk that loses, tears and
-//! reorders writes, with a clock that stands still and dice that are known. Nothing else in the
-//! workspace's logic opens a file, asks for the time or starts a thread.
+//! The simulator can run code that uses them on a disk that loses, tears and reorders writes, with a paused clock and
+//! seeded randomness. No other logic in the workspace opens a file, reads the time or starts a thread.
 //!
-//! On the door to the disk stand two small things that everyone needs and nobody should write
-//! twice: [`replace_file`], which survives a crash at any instruction, and [`Slot`], a checksummed
-//! file that keeps its previous content. And [`Failpoint`], where a test may end the process.
+//! Two shared utilities build on the disk: [`replace_file`], which survives a crash at any instruction, and [`Slot`], a
+//! checksummed file that keeps its previous content. [`Failpoint`] lets a test kill the process.
 
 mod backoff;
 mod clock;

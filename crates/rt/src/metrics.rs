@@ -115,7 +115,7 @@ impl Page {
     }
 }
 
-/// Answers `GET /metrics` on a port until it is dropped. It knows no users, so the port must be a local one.
+/// Answers `GET /metrics` on a port until it is dropped. It has no authentication, so the port must be a local one.
 pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Sync + 'static) {
     let (text, requests) = (Arc::new(text), Arc::new(Semaphore::new(METRICS_REQUESTS)));
     loop {

@@ -1,12 +1,11 @@
-//! A disk in memory that behaves as badly as a real one may, and the same way for the same seed.
+//! An in-memory disk with the failure modes of a real one, deterministic for a seed.
 //!
-//! What was written but not synced is kept apart, as a list of changes. A crash decides for each
-//! change whether it is there, lost, or torn (some of its sectors, or some of its bytes), each for
-//! itself: so changes are reordered too. Names are the same: created, renamed and removed names
-//! are changes to their directory until it is synced, and a crash keeps any of them.
+//! Unsynced writes are kept as a list of changes. A crash keeps, loses or tears (by sectors or bytes) each change
+//! independently, which also reorders them. Likewise, created, renamed and removed names are pending changes of their
+//! directory until it is synced, and a crash keeps any subset of them.
 //!
-//! A sync that fails throws away what it should have written, or keeps some of it, and a later
-//! sync that succeeds does not bring it back: so Linux behaves, and so nobody may go on after one.
+//! A failed sync drops some or all pending data, and a later successful sync does not restore it. Linux behaves the
+//! same, so callers must stop after a failed sync.
 
 use crate::{Disk, DiskError, DiskFile, DiskLock, Operation, SimRandom};
 use std::{
@@ -19,14 +18,14 @@ use std::{
 /// The unit that a disk writes whole, most of the time.
 const SECTOR: usize = 512;
 
-/// What happens at an operation instead of what was asked.
+/// A fault injected into an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The operation fails with `ENOSPC`; a write may have written a part.
     NoSpace,
     /// The operation fails with `EIO`; a write may have written a part, a sync may have synced one.
     Io,
-    /// The power goes during the operation. Everything fails until [`SimDisk::restart`].
+    /// Power is lost during the operation. Everything fails until [`SimDisk::restart`].
     Crash,
 }
 
@@ -63,7 +62,7 @@ struct File {
     current: Vec<u8>,
     /// What certainly survives a crash.
     durable: Vec<u8>,
-    /// What was done since.
+    /// Changes since the last sync.
     changes: Vec<Change>,
 }
 
@@ -127,7 +126,7 @@ impl Change {
         let end = offset + bytes.len();
         match random.below(4) {
             0 => self.apply(content),
-            // Lost. The file may have grown all the same, and reads as zeroes there.
+            // Lost. The file may have grown anyway, and reads as zeroes there.
             1 => {
                 if random.percent(50) && content.len() < end {
                     content.resize(end, 0);
@@ -178,7 +177,7 @@ impl File {
     }
 }
 
-/// How the changes of a crash come out: nothing of them, all of them, or any mixture.
+/// Which pending changes survive a crash: none, all, or any mixture.
 #[derive(Clone, Copy)]
 enum Outcome {
     Lost,
@@ -187,7 +186,7 @@ enum Outcome {
 }
 
 impl Inner {
-    /// Counts an operation and says what is to happen to it.
+    /// Counts an operation and returns its fault, if any.
     fn begin(
         &mut self,
         operation: Operation,
@@ -342,7 +341,7 @@ impl SimDisk {
         self.inner().next_faults.push((operation, fault));
     }
 
-    /// Takes back faults that have not happened yet.
+    /// Cancels pending faults.
     pub fn clear_faults(&self) {
         let mut inner = self.inner();
         inner.faults.clear();
@@ -354,9 +353,8 @@ impl SimDisk {
         self.inner().powered
     }
 
-    /// Cuts the power, if it is still on, and brings the machine back. Loses, tears and reorders
-    /// what was not synced. Open files are dead afterwards, locks are free, and faults that have
-    /// not happened yet are taken back.
+    /// Cuts the power, if it is still on, and brings the machine back. Loses, tears and reorders what was not synced.
+    /// Open files are dead afterwards, locks are free, and pending faults are cancelled.
     pub fn restart(&self) {
         let mut inner = self.inner();
         inner.crash();
@@ -385,7 +383,7 @@ impl SimDisk {
         self.inner().used()
     }
 
-    /// Changes bytes behind everyone's back, durably: the disk has rotted.
+    /// Corrupts bytes durably, as bit rot does.
     pub fn damage(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut inner = self.inner();
         let file = inner.names[path];
@@ -500,8 +498,7 @@ impl Disk for SimDisk {
         Ok(names)
     }
 
-    /// Directories are durable at once: losing an empty directory teaches nothing that losing the
-    /// files in it does not.
+    /// Directories are durable at once: losing an empty one tests nothing beyond losing its files.
     fn create_dir(&self, dir: &Path) -> Result<(), DiskError> {
         let mut inner = self.inner();
         inner.begin_whole(Operation::CreateDir, dir, None)?;
@@ -647,7 +644,7 @@ impl DiskFile for SimFile {
                 file.sync();
                 Ok(())
             }
-            // The power went first: what was to be synced is torn by the restart.
+            // Power was lost first: the restart tears the unsynced data.
             Some(Fault::Crash) => Err(self.error(Operation::Sync, Fault::Crash.error())),
             Some(fault) => {
                 file.fail_sync(random);

@@ -6,10 +6,9 @@
 //!        └── tokio's paused clock jumps to the next timer ◄── nobody is ready
 //! ```
 //!
-//! Which task runs next depends on the seed and on the *set* of tasks that are ready, never on the
-//! order in which they were woken: so nothing that tokio decides by its own dice can be seen. Every
-//! task belongs to a process; a process can be stopped for a while, and killed, which drops all its
-//! tasks where they are.
+//! Which task runs next depends on the seed and on the *set* of tasks that are ready, never on the order in which they
+//! were woken: so tokio's own randomness has no effect. Every task belongs to a process; a process can be stopped for a
+//! while, and killed, which drops all its tasks where they are.
 
 use crate::{JoinHandle, SimRandom, Spawner, Task, TaskHandle};
 use std::{
@@ -30,7 +29,7 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// So many polls without the time moving are taken for a loop that never waits.
+/// This many polls without time advancing count as a busy loop.
 const POLLS_WITHOUT_TIME: u64 = 200_000;
 
 /// A simulated process. 0 is the world outside of all of them, which is never stopped or killed.
@@ -141,7 +140,7 @@ impl SimTasks {
         self.0.current.get()
     }
 
-    /// Dice for code that wants some; apart from those that choose tasks.
+    /// Randomness for simulated code, separate from the scheduler's.
     pub fn dice(&self) -> u64 {
         self.0.dice.u64()
     }
@@ -192,12 +191,12 @@ impl SimTasks {
         handle
     }
 
-    /// The process gets no turn from now on, until [`Self::go_on`].
+    /// Suspends the process until [`Self::go_on`].
     pub fn stop(&self, process: Process) {
         self.0.stopped.borrow_mut().insert(process);
     }
 
-    /// The process runs again, as if nothing had been.
+    /// Resumes the process.
     pub fn go_on(&self, process: Process) {
         self.0.stopped.borrow_mut().remove(&process);
     }
@@ -214,7 +213,7 @@ impl SimTasks {
                 slots.iter().filter(|(_, slot)| slot.process == process).map(|(task, _)| *task).collect();
             dead.iter().filter_map(|task| slots.remove(task)).collect()
         };
-        // What they do while they are dropped is done by them.
+        // Destructors run as part of the killed process.
         let before = self.0.current.replace(process);
         drop(dead);
         self.0.current.set(before);
@@ -228,7 +227,7 @@ impl SimTasks {
         self.spawn_in(Process::default(), async move {
             *result.borrow_mut() = Some(main.await);
         });
-        // Without tokio's budget for a task, which would make them wait for nothing.
+        // Disables tokio's cooperative budget, which would cause needless waits.
         tokio::task::coop::unconstrained(poll_fn(move |context| {
             HERE.set(Some(self.clone()));
             let _inside = Inside;
@@ -247,8 +246,8 @@ impl SimTasks {
         .await
     }
 
-    /// Runs tasks of the process that runs now, until none of them is ready or this is so: for code that
-    /// blocks its thread until another has done something.
+    /// Runs tasks of the current process until none is ready or the condition is true. For code that blocks its thread
+    /// on another thread.
     pub fn settle(&self, is_so: impl Fn() -> bool) {
         let process = self.process();
         while !is_so() && self.step(|other| other == process) {}

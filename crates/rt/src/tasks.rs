@@ -1,7 +1,7 @@
-//! The door to asynchronous tasks: tokio's, or those of a simulation.
+//! Asynchronous tasks: tokio's, or those of a simulation.
 //!
-//! What is spawned through this door runs on tokio, unless the thread is inside of a simulation (see
-//! [`crate::SimTasks`]): then it belongs to the simulated process that spawned it, and dies with it.
+//! A task spawned here runs on tokio, unless the thread is inside of a simulation (see [`crate::SimTasks`]): then it
+//! belongs to the simulated process that spawned it, and dies with it.
 
 use crate::SimTasks;
 use std::{

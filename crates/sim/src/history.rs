@@ -1,4 +1,4 @@
-//! What the world outside knows of a log: everything it was told, kept by someone who never crashes.
+//! The externally observed history of a log. It survives all crashes.
 
 use log::Record;
 use server::{Answer, Proposal};
@@ -19,7 +19,7 @@ impl Violation {
         Self { invariant, what: what.into() }
     }
 
-    /// The same, said of a member.
+    /// Attributes the violation to a member.
     pub(crate) fn of(self, node: u64) -> Self {
         Self { what: format!("on {node}: {}", self.what), ..self }
     }
@@ -31,7 +31,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A request that was answered with an outcome that stands in the log.
+/// A request that was answered with an outcome that is recorded in the log.
 #[derive(Clone, Debug)]
 pub struct Answered {
     /// What was asked.
@@ -40,10 +40,10 @@ pub struct Answered {
     pub outcome: Answer,
 }
 
-/// Everything that was ever told to anyone.
+/// Everything that clients have observed.
 #[derive(Debug, Default)]
 pub struct History {
-    /// Every event that was ever read, in order: what a reader saw, it saw for ever.
+    /// Every event that was ever read, in order. These must never change.
     pub read: Vec<Record>,
     /// The last event of the last append that was acknowledged.
     pub acked: EventId,

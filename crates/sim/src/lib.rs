@@ -1,9 +1,9 @@
-//! Deterministic simulator: production code on simulated doors, one file per invariant.
+//! Deterministic simulator: production code on simulated disks, clocks and networks, one file per invariant.
 //!
-//! A round is one seed. It runs the production sequencer over the production write-ahead log on a
-//! disk that loses, tears and reorders what was not synced, fills up, and fails; it kills the
-//! process and cuts the power, again and again, also during recovery; and after each recovery it
-//! holds what the log says against what it said before. The same seed gives the same round.
+//! A round is one seed. It runs the production sequencer over the production write-ahead log on a disk that loses,
+//! tears and reorders what was not synced, fills up, and fails; it kills the process and cuts the power, again and
+//! again, also during recovery; and after each recovery it checks the log against its earlier responses. The same seed
+//! gives the same round.
 //!
 //! Rounds of clusters are in [`cluster`].
 //!

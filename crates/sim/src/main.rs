@@ -1,6 +1,6 @@
-//! Runs many rounds: `SEEDS=2000 holdfast-sim`, or from another first seed with `FROM=n`; of one kind only
-//! with `KIND=disk` or `KIND=cluster`. `ONLY=3,8` runs the first seed's round of a cluster with none but these
-//! of its troubles, and tells its story.
+//! Runs many rounds: `SEEDS=2000 holdfast-sim`, or from another first seed with `FROM=n`; of one kind only with
+//! `KIND=disk` or `KIND=cluster`. `ONLY=3,8` runs the first seed's round of a cluster with only these faults, and
+//! prints its narrative.
 
 #![allow(
     clippy::disallowed_methods,
@@ -11,9 +11,9 @@
 use holdfast_sim::cluster::{self, Round, Tally, cluster_round};
 use std::{collections::BTreeSet, ops::Range, process::ExitCode, sync::Mutex, thread, time::Instant};
 
-/// So many lines of a failed round's story are shown.
+/// Lines of a failed round's narrative that are shown.
 const LINES: usize = 80;
-/// In so many rounds of clusters everything happens.
+/// Every counter must be nonzero after this many cluster rounds.
 const MANY: u64 = 200;
 
 fn number(variable: &str, default: u64) -> Result<u64, String> {
@@ -63,7 +63,7 @@ fn tell(round: &Round) {
     }
 }
 
-/// One round of a cluster with none but these troubles, and its story. Whether it broke an invariant.
+/// Runs one cluster round with only these faults and prints its narrative. Returns whether it broke an invariant.
 fn only(seed: u64, text: &str) -> Result<bool, String> {
     let numbers = text.split(',').filter(|number| !number.is_empty()).map(str::parse);
     let troubles = numbers.collect::<Result<BTreeSet<u64>, _>>();
@@ -77,7 +77,7 @@ fn only(seed: u64, text: &str) -> Result<bool, String> {
     Ok(round.violation.is_some())
 }
 
-/// What happened in all rounds. Whether something never did that should have.
+/// Prints the totals of all rounds. Returns whether an expected case never occurred.
 fn sum_up(count: u64, sum: &Tally) -> bool {
     println!("cluster: {sum}");
     let never = sum.never();

@@ -1,4 +1,4 @@
-//! One round: a machine that lives several lives on one bad disk.
+//! One round: a process that restarts repeatedly on one faulty disk.
 
 use crate::{
     cluster::tally::tally,
@@ -79,7 +79,7 @@ pub fn round(seed: u64, mistake: Option<Mistake>) -> Result<Tally, Violation> {
     Ok(machine.tally)
 }
 
-/// The machine and everyone who remembers what it said.
+/// The machine and its observed history.
 struct Machine {
     disk: SimDisk,
     random: SimRandom,
@@ -92,13 +92,13 @@ struct Machine {
     tally: Tally,
 }
 
-/// Why a life ended.
+/// Why a process ended.
 enum End {
     /// The disk failed: the process ends itself.
     Died,
-    /// Somebody else ended it.
+    /// It was killed.
     Killed,
-    /// It stopped in good order.
+    /// It shut down cleanly.
     Stopped,
 }
 
@@ -120,7 +120,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Starts the process, perhaps with a crash on the way; then there is nothing to live.
+    /// Starts the process; none if it crashes during startup.
     fn start(&mut self) -> Result<Option<(Wal, State)>, Violation> {
         if self.random.percent(25) {
             self.disk.fail_in(1 + self.random.below(30), Fault::Crash);
@@ -139,7 +139,7 @@ impl Machine {
         self.start_quietly().map(Some)
     }
 
-    /// Starts, reads everything, and holds it against everything that was ever said.
+    /// Starts, reads everything, and checks it against the history.
     fn start_quietly(&mut self) -> Result<(Wal, State), Violation> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let (wal, recovered) = Wal::open(disk, Path::new(DIR), self.options)
@@ -185,7 +185,7 @@ impl Machine {
         }
     }
 
-    /// One life, from a start to its end.
+    /// Runs the process from its start to its end.
     fn live(&mut self, mut wal: Wal, state: State) -> Result<(), Violation> {
         self.plan_faults();
         let mut sequencer = Sequencer::new(state.clone(), wal.head().epoch);

@@ -1,4 +1,4 @@
-//! What people and reconcilers ask for in a round: some of it right, some refused, some sent twice.
+//! The commands of users and reconcilers in a round: some valid, some refused, some sent twice.
 
 use domain::{
     Actor, ClusterCommand, Command, DeployCommand, NewToken, NodeCommand, RequestCommand, Role, State,
@@ -42,7 +42,7 @@ pub(crate) fn proposals(
         proposals.push(Proposal { command, actor: Actor::System, judged: None, request: None, cause: None });
     }
     for _ in 0..=random.below(6) {
-        // A client that heard nothing sends the same again.
+        // A client without a response resends its request.
         if !sent.is_empty() && random.percent(15) {
             proposals.push(sent[random.below(sent.len() as u64) as usize].clone());
             continue;

@@ -79,7 +79,7 @@ impl NamespacePath {
     }
 }
 
-/// What a value is, so that readers and schemas know how to take it.
+/// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ValueKind {
@@ -104,7 +104,7 @@ impl ValueKind {
     pub const ALL: [Self; 7] =
         [Self::String, Self::Number, Self::Boolean, Self::Json, Self::Text, Self::Binary, Self::Secret];
 
-    /// As people read it.
+    /// Its display name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -137,7 +137,7 @@ impl FromStr for ValueKind {
 pub const LONG_NUMBER: &str =
     "a whole number in it is longer than 64 bits and would lose digits; a string keeps them";
 
-/// The places of whole numbers in JSON that do not fit into 64 bits. JSON readers would round them.
+/// The positions of integers in JSON that do not fit into 64 bits. JSON readers would round them.
 pub fn long_numbers(json: &[u8]) -> Vec<Range<usize>> {
     let is_long = |place: &Range<usize>| {
         let number = &json[place.clone()];
@@ -151,7 +151,7 @@ pub fn long_numbers(json: &[u8]) -> Vec<Range<usize>> {
     json_numbers(json).filter(is_long).collect()
 }
 
-/// Where numbers stand in JSON, in order.
+/// The positions of numbers in JSON, in order.
 pub fn json_numbers(json: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -172,7 +172,7 @@ pub fn json_numbers(json: &[u8]) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// How long the string is that JSON begins with.
+/// The length of the string at the start of the JSON.
 fn quoted(json: &[u8]) -> usize {
     let mut at = 1;
     while let Some(byte) = json.get(at) {

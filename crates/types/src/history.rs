@@ -1,10 +1,8 @@
 //! Which log made a plan, and which plan may replace which.
 //!
-//! A plan is named by the log that made it, the epoch and the event that it reflects, and its
-//! generation. A log that was restored or recovered is another history under another identity: it may
-//! lack what nodes act on already. Its plans follow theirs only after it has *adopted* what they hold.
-//! From then on its generations are above every one that they hold, so that for one node the number
-//! never falls, whichever log counts it.
+//! A plan is identified by its log, epoch, event and generation. A restored or recovered log has a new identity and may
+//! lack events that nodes already act on. Its plans replace theirs only after it has *adopted* them. From then on its
+//! generations are above theirs, so a node's generation never decreases, whichever log assigns it.
 
 use crate::{Epoch, EventId, Generation, limits};
 use serde::{Deserialize, Serialize};
@@ -13,8 +11,8 @@ use std::{collections::BTreeMap, fmt};
 /// Identifies the plan that a node has. Nodes send it in their first message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Held {
-    /// The identity of the log that made it. Empty where the node is of a version that does not say;
-    /// without a plan, the log that the node was enrolled in.
+    /// The identity of the log that made it; without a plan, the log that enrolled the node. Empty for nodes of older
+    /// versions.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster: String,
     /// The epoch that its event was written in. Zero where it is not known.
@@ -23,13 +21,13 @@ pub struct Held {
     /// The event that it reflects. Zero where it is not known.
     #[serde(default)]
     pub event: EventId,
-    /// How new it is; zero for none.
+    /// Its generation; zero if there is no plan.
     pub generation: Generation,
 }
 
 impl Held {
-    /// Whether it can be the name of a plan: the identity is one line of bounded length, and the number
-    /// leaves room to count on from.
+    /// Whether it is a valid plan identity: the log's identity is one line of bounded length, and the generation has
+    /// room to grow.
     pub fn is_sound(&self) -> bool {
         self.cluster.len() <= limits::IDENTITY_BYTES
             && !self.cluster.chars().any(char::is_control)
@@ -98,7 +96,7 @@ pub enum Misfit {
         /// The generation held.
         held: Generation,
     },
-    /// It has a higher number and an older authority: it is of a branch of the log that was left.
+    /// It has a higher generation but an older epoch: it comes from an abandoned branch of the log.
     #[error("it is of epoch {offered}, and epoch {held} is held: its authority is over")]
     OlderEpoch {
         /// The epoch offered.
@@ -108,8 +106,8 @@ pub enum Misfit {
     },
 }
 
-/// Whether a plan may take the place of the one that is held, by their names. Two of one generation
-/// have to be the same plan, which the caller compares.
+/// Checks whether a plan may replace the held one, by their identities. Two plans of one generation must be equal,
+/// which the caller checks.
 ///
 /// # Errors
 /// Why it may not.

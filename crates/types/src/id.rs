@@ -1,8 +1,8 @@
-//! Ids: 128 bits, a 48-bit millisecond time first, so that they sort by birth.
+//! Ids: 128 bits, a 48-bit millisecond time first, so that they sort by creation time.
 //!
-//! Text form is `prefix_` and 26 letters of Crockford base 32 (the ULID form); in binary formats
-//! an id is 16 bytes. Ids are made by [`AppId::from_parts`] from a time and randomness that the
-//! caller brings: this crate has no clock and no dice.
+//! Text form is `prefix_` and 26 letters of Crockford base 32 (the ULID form); in binary formats an id is 16 bytes. Ids
+//! are made by [`AppId::from_parts`] from a time and randomness that the caller provides: this crate has no clock and
+//! no random generator.
 
 use crate::{ParseError, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -36,7 +36,7 @@ macro_rules! id {
         pub struct $name(u128);
 
         impl $name {
-            /// An id born at `time`, told apart from its peers by the low 80 bits of `random`.
+            /// An id created at `time`, made unique by the low 80 bits of `random`.
             pub const fn from_parts(time: Timestamp, random: u128) -> Self {
                 Self((time.as_ms() as u128 & 0xFFFF_FFFF_FFFF) << 80 | random & ((1 << 80) - 1))
             }
@@ -51,7 +51,7 @@ macro_rules! id {
                 self.0
             }
 
-            /// When the id was made, by the clock of its maker.
+            /// The creation time, by the creator's clock.
             pub const fn time(self) -> Timestamp {
                 Timestamp::from_ms((self.0 >> 80) as u64)
             }
@@ -125,7 +125,7 @@ id!(
 pub struct RequestId(RawRequestId);
 
 impl RequestId {
-    /// A request id born at `time`; see [`AppId::from_parts`].
+    /// A request id created at `time`; see [`AppId::from_parts`].
     pub const fn from_parts(time: Timestamp, random: u128) -> Self {
         Self(RawRequestId::from_parts(time, random))
     }
@@ -158,7 +158,7 @@ impl fmt::Debug for RequestId {
 impl FromStr for RequestId {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        // Only a UUID is so long.
+        // Only a UUID has this length.
         let found = match text.len() == UUID {
             true => uuid_of_version_7(text),
             false => text.parse().ok().map(Self),
@@ -199,7 +199,7 @@ impl<'de> Deserialize<'de> for RequestId {
 }
 
 impl From<u64> for NodeId {
-    /// The node of this number: for suites of tests that count their nodes.
+    /// The node with this number, for tests.
     fn from(number: u64) -> Self {
         Self::from_u128(u128::from(number))
     }

@@ -8,19 +8,19 @@ use crate::{ByteSize, DurationMs, Generation, PortRange};
 
 /// How long a write waits for a leader while there is none.
 pub const LEADER_WAIT: DurationMs = DurationMs::from_secs(2);
-/// How long a member waits for the answer to a request that it handed on to the leader.
+/// How long a member waits for the answer to a request that it forwarded to the leader.
 pub const FORWARD_WAIT: DurationMs = DurationMs::from_secs(30);
-/// How long a majority has to confirm that the leader still is one.
+/// The timeout for a majority to confirm leadership.
 pub const LINEARIZABLE_WAIT: DurationMs = DurationMs::from_secs(2);
 /// A member that has not heard from a leader for this long answers only requests that accept stale data.
 pub const STALE_AFTER: DurationMs = DurationMs::from_secs(10);
-/// Between two notes on disk of how far the log is committed.
+/// The interval at which the commit index is written to disk.
 pub const COMMIT_NOTE: DurationMs = DurationMs::from_ms(500);
-/// How long a backup beside a server waits until what was durable is noted as committed.
+/// How long a backup of a running server waits for the commit index to cover all durable entries.
 pub const COMMIT_NOTE_WAIT: DurationMs = DurationMs::from_secs(5);
-/// How long one change of the members may take before it is looked at again.
+/// How long a membership change may take before it is checked again.
 pub const MEMBERS_WAIT: DurationMs = DurationMs::from_secs(10);
-/// Between two questions to each other member how it is.
+/// The interval of health checks between members.
 pub const HEALTH_CHECK: DurationMs = DurationMs::from_ms(250);
 /// A disk that takes longer than this to make a write durable counts as hanging.
 pub const DISK_ANSWERS: DurationMs = DurationMs::from_secs(1);
@@ -28,13 +28,13 @@ pub const DISK_ANSWERS: DurationMs = DurationMs::from_secs(1);
 pub const DISK_TRIED: DurationMs = DurationMs::from_secs(10);
 /// Writes wait this long for a hanging disk; then they are refused.
 pub const DISK_WAIT: DurationMs = DurationMs::from_secs(5);
-/// How long another member may take to say how it is.
+/// The timeout of a member's health report.
 pub const PEER_REPORT: DurationMs = DurationMs::from_secs(1);
-/// How long the cluster may take to make one that asks a member; less than [`PEER_SILENCE`].
+/// The timeout for admitting a joining member; less than [`PEER_SILENCE`].
 pub const PEER_JOIN: DurationMs = DurationMs::from_secs(4);
-/// How long a server that stops waits for what it has handed to the log.
+/// How long a stopping server waits for writes in flight.
 pub const WRITER_DRAIN: DurationMs = DurationMs::from_secs(5);
-/// How long a server that starts waits to be elected before it goes on to serve what it knows.
+/// How long a starting server waits to be elected before it serves its local state.
 pub const ELECTION_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The largest body of an HTTP request.
 pub const REQUEST_BODY: ByteSize = ByteSize::from_mib(2);
@@ -50,13 +50,13 @@ pub const COMMAND_EVENTS: usize = 256;
 pub const EVENT_BYTES: usize = (2 << 20) + (64 << 10);
 /// The largest encoded batch, with room for its frame.
 pub const BATCH_BYTES: usize = 16 << 20;
-/// Bytes of the events that one read of the log gives, so that its reader's memory is bounded; one event always.
+/// The maximum bytes of events in one read of the log, to bound the reader's memory. At least one event is returned.
 pub const READ_BYTES: usize = 8 << 20;
 /// Batches handed to the log and not yet durable.
 pub const BATCHES_IN_FLIGHT: usize = 64;
-/// Entries handed to consensus and not yet settled; batches that come meanwhile share the next one.
+/// Entries in consensus and not yet settled; batches that arrive meanwhile share the next entry.
 pub const ENTRIES_IN_FLIGHT: usize = 4;
-/// How much a leader sends in a second, unless told otherwise, to each member that catches up.
+/// The default bytes per second that a leader sends to each member that catches up.
 pub const CATCH_UP: ByteSize = ByteSize::from_mib(32);
 /// Rows in one page of a list.
 pub const PAGE_ROWS: usize = 500;
@@ -68,52 +68,51 @@ pub const NODE_STREAMS: usize = 1024;
 pub const READER_STALL: DurationMs = DurationMs::from_secs(30);
 /// One message of an event stream, as the reader takes it; a whole plan is one message.
 pub const STREAM_EVENT: usize = 16 << 20;
-/// Between two comments on a stream that has nothing to say, so that silence means loss.
+/// The interval of keep-alive comments on an idle stream.
 pub const STREAM_PING: DurationMs = DurationMs::from_secs(10);
-/// How long a reader of a stream waits for anything at all before it calls the stream lost.
+/// The read timeout of a stream.
 pub const STREAM_SILENCE: DurationMs = DurationMs::from_secs(30);
 /// How long a client waits for a connection to a server.
 pub const CLIENT_CONNECT: DurationMs = DurationMs::from_secs(5);
-/// How long a client waits for an answer, unless told otherwise.
+/// The default response timeout of a client.
 pub const CLIENT_ANSWER: DurationMs = DurationMs::from_secs(30);
 /// The largest answer a client takes into memory.
 pub const CLIENT_BODY: usize = 32 << 20;
-/// Servers that one command line knows: the one that is asked, and those that may know what became of it.
+/// Servers that one command line knows: the one it contacts, and those it can ask for an outcome.
 pub const CLIENT_SERVERS: usize = 16;
-/// How long a command line whose connection broke asks what became of its request.
+/// How long the command line polls for the outcome of a request after losing the connection.
 pub const OUTCOME_ASK: DurationMs = DurationMs::from_secs(5);
-/// Between two looks at something that is waited for.
+/// The polling interval while waiting for a condition.
 pub const WAIT_POLL: DurationMs = DurationMs::from_ms(250);
-/// How long a command line waits for convergence, unless told otherwise.
+/// The default time that the command line waits for convergence.
 pub const WAIT_DEFAULT: DurationMs = DurationMs::from_secs(600);
-/// Between two attempts to open a lost stream again.
+/// The delay before reopening a lost stream.
 pub const STREAM_REOPEN: DurationMs = DurationMs::from_secs(1);
-/// How long a node that is to be enrolled waits for a server to be there.
+/// How long an enrolling node waits for a server.
 pub const ENROL_WAIT: DurationMs = DurationMs::from_secs(30);
-/// A member's clock is wrong when it differs by more than this from what a majority says, and the log's time when it is
-/// ahead of that by more. Synchronised clocks differ by milliseconds.
+/// A member's clock is wrong if it differs from the majority's by more than this, and the log's time if it is further
+/// ahead than this. Synchronised clocks differ by milliseconds.
 pub const CLOCK_OFF: DurationMs = DurationMs::from_secs(5);
-/// How long clocks go on without a jump before the log's time is set back to what they say.
+/// How long clocks must run without a jump before the log's time is set back to them.
 pub const CLOCK_STEADY: DurationMs = DurationMs::from_secs(10);
-/// For so long after a machine has booted, its clock may not be set yet: the log's time is not set back to it.
+/// For this long after a boot the clock may be unset, so the log's time is not set back to it.
 pub const CLOCK_BOOT: DurationMs = DurationMs::from_secs(180);
 /// How long a read waits for an event it asked for.
 pub const READ_WAIT: DurationMs = DurationMs::from_secs(10);
 /// How long a long poll is held open.
 pub const POLL_WAIT: DurationMs = DurationMs::from_secs(25);
 
-/// Request ids older than this are refused, so that forgetting a verdict can never double it.
+/// Request ids older than this are refused, so that forgetting a verdict can never run a request twice.
 pub const REQUEST_HORIZON: DurationMs = DurationMs::from_secs(24 * 3600);
 /// Request ids from further ahead than this are refused: they would outlive the horizon.
 pub const REQUEST_AHEAD: DurationMs = DurationMs::from_secs(300);
-/// Verdicts remembered, about 100 MB of them. Past that the oldest are forgotten before their time, and request ids as
-/// old as they are refused. A principal with more than its share waits when there are twice as many all the same.
+/// Verdicts remembered, about 100 MB. Beyond that the oldest are evicted early, and request ids of their age are
+/// refused. If there are twice as many regardless, a principal with more than its share must wait.
 pub const VERDICTS: usize = 500_000;
-/// No verdict is forgotten sooner than this: for so long ([`CLIENT_ANSWER`]) a client waits for it.
+/// The minimum retention of a verdict: as long as a client waits for it ([`CLIENT_ANSWER`]).
 pub const VERDICT_KEPT: DurationMs = CLIENT_ANSWER;
 
-/// Request ids that a correction of the log's time names because their verdicts were forgotten; of more, the horizon of
-/// requests keeps the rest away.
+/// Request ids with evicted verdicts that a time correction lists; the request horizon rejects any others.
 pub const SPENT: usize = 50_000;
 
 /// Processes in a manifest.
@@ -138,7 +137,7 @@ pub const MANIFEST_BYTES: usize = 256 << 10;
 pub const MIRROR_ANSWER: DurationMs = DurationMs::from_secs(3);
 /// How long a mirror that failed is not asked.
 pub const MIRROR_PAUSE: DurationMs = DurationMs::from_secs(60);
-/// How long a registry that wants fewer requests is left alone, if it does not say.
+/// How long to back off from a rate-limiting registry that sends no `Retry-After`.
 pub const REGISTRY_PAUSE: DurationMs = DurationMs::from_secs(60);
 /// The longest pause, even if the registry asks for more.
 pub const REGISTRY_PAUSE_MAX: DurationMs = DurationMs::from_secs(3600);
@@ -148,60 +147,60 @@ pub const REGISTRY_LOGINS: usize = 100;
 pub const REGISTRY_NAME: usize = 255;
 /// The password or token of a registry; some are whole key files.
 pub const REGISTRY_SECRET: usize = 16 << 10;
-/// Logins and limits of registries that a process keeps in mind.
+/// Registry tokens and rate limits that a process caches.
 pub const REGISTRY_TOKENS: usize = 512;
 /// How long a credential helper of Docker may take.
 pub const CREDENTIAL_HELPER: DurationMs = DurationMs::from_secs(10);
 
-/// The size at which an instance's output goes on in a new file.
+/// The size at which an instance's log file is rotated.
 pub const LOG_FILE: ByteSize = ByteSize::from_mib(4);
-/// The size at which the monitor goes on in a new file by itself, because no agent has told it to.
+/// The size at which the monitor rotates a log file without being told by an agent.
 pub const LOG_FILE_MOST: ByteSize = ByteSize::from_mib(256);
-/// Between two looks at the sizes of logs.
+/// The interval at which log sizes are checked.
 pub const LOG_LOOK: DurationMs = DurationMs::from_ms(500);
 /// The same while an instance prints a lot.
 pub const LOG_LOOK_BUSY: DurationMs = DurationMs::from_ms(25);
 /// How long the output of instances that are gone is kept.
 pub const LOGS_KEPT: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
-/// Between two times that a host removes what is too old or too much of it.
+/// The interval at which a host evicts logs by age and size.
 pub const LOGS_EVICT: DurationMs = DurationMs::from_secs(60);
-/// Output, packed, that a host keeps of the instances of one environment that are gone.
+/// Compressed logs of removed instances that a host keeps per environment.
 pub const ENV_LOGS: ByteSize = ByteSize::from_mib(64);
-/// Output, packed, that a host keeps of all instances that are gone.
+/// Compressed logs of removed instances that a host keeps in total.
 pub const HOST_LOGS: ByteSize = ByteSize::from_mib(1024);
 /// How long a receiver of logs may take for a batch.
 pub const LOG_DELIVERY: DurationMs = DurationMs::from_secs(60);
-/// Text of a line without an end that is held until it is shown in parts.
+/// Bytes of an unterminated line that are buffered before it is shown in parts.
 pub const LOG_ANSWER: ByteSize = ByteSize::from_mib(1);
 /// The list of logs that one node answers with.
 pub const LOG_LIST: ByteSize = ByteSize::from_mib(4);
 
 /// A ClientHello: more than this before the server name is known closes the connection.
 pub const CLIENT_HELLO: usize = 8 << 10;
-/// How long a client may take to say its ClientHello.
+/// How long a client may take to send its ClientHello.
 pub const CLIENT_HELLO_WAIT: DurationMs = DurationMs::from_secs(5);
 /// How long an edge waits for one backend to accept.
 pub const BACKEND_CONNECT: DurationMs = DurationMs::from_secs(2);
-/// How long a backend that refused is left alone.
+/// How long a backend that refused a connection is ejected.
 pub const BACKEND_EJECT: DurationMs = DurationMs::from_secs(1);
-/// Connections one edge carries at once, unless told otherwise.
+/// The default limit of concurrent connections of an edge.
 pub const EDGE_CONNECTIONS: usize = 8192;
 /// How long an edge lets open connections finish after SIGTERM.
 pub const EDGE_DRAIN: DurationMs = DurationMs::from_secs(30);
-/// How long an edge goes on trying backends for one connection, all tries together.
+/// The total time that an edge tries backends for one connection.
 pub const EDGE_CONNECT_TOTAL: DurationMs = DurationMs::from_secs(10);
 /// A connection whose backend has ended may stay this long without a byte before it is closed.
 pub const EDGE_HALF_CLOSED: DurationMs = DurationMs::from_secs(30);
 /// Connections that may wait to be accepted on one listener of an edge.
 pub const EDGE_BACKLOG: i32 = 4096;
-/// The ports that routes of developers may listen on, unless the server is told another range. Below those that Linux
-/// gives to outgoing connections (from 32768 on), which could be in the way.
+/// The default port range for routes of developers. It is below Linux's ephemeral ports (from 32768), which could
+/// collide.
 pub const ROUTE_PORTS: PortRange = PortRange::new(10_000, 29_999);
-/// The ports that servers, members, edges and agents listen on unless they are told others: no route has one of them.
+/// The default ports of servers, members, edges and agents. No route may use them.
 pub const HOLDFAST_PORTS: [u16; 4] = [7070, 7071, 7072, 7073];
-/// Ports of other programs that an edge tells of in its lease.
+/// Ports of other programs that an edge reports in its lease.
 pub const LISTENING_PORTS: usize = 1024;
-/// Ports of Holdfast that a role of a node tells of there.
+/// Holdfast's own ports that a role of a node reports in its lease.
 pub const OWN_PORTS: usize = 64;
 /// Instances that left the plan and whose counters an edge still shows.
 pub const EDGE_RETIRED: usize = 1024;
@@ -211,7 +210,7 @@ pub const EDGE_ROUTES_SHOWN: usize = 1024;
 pub const EDGE_INSTANCES_SHOWN: usize = 4096;
 /// Nodes that have lines of their own in a server's metrics: those silent for longest.
 pub const METRICS_NODES: usize = 1024;
-/// Between two times that a server's metrics look at the sizes of its files.
+/// The interval at which a server's metrics refresh file sizes.
 pub const METRICS_FILES_EVERY: DurationMs = DurationMs::from_secs(5);
 /// The shortest time between two leases of an edge.
 pub const EDGE_RENEW_SPACING: DurationMs = DurationMs::from_ms(50);
@@ -220,18 +219,18 @@ pub const METRICS_REQUEST: usize = 4 << 10;
 /// Requests for metrics that are answered at once.
 pub const METRICS_REQUESTS: usize = 8;
 
-/// Text of a tool's complaint that is kept in a report.
+/// Characters of a tool's error output that are kept in a report.
 pub const DETAIL_CHARS: usize = 400;
-/// Reports of one instance that an agent keeps for a server that does not take them; past that the
-/// oldest go, since each report tells a whole state.
+/// Unsent reports that an agent keeps per instance. Beyond that the oldest are dropped, since each report has the full
+/// state.
 pub const REPORTS_PER_INSTANCE: usize = 32;
 /// Reports in one call.
 pub const REPORT_BATCH: usize = 256;
 /// Log requests an agent answers at once.
 pub const LOG_READERS: usize = 16;
-/// Between two looks at a followed log.
+/// The polling interval of a followed log.
 pub const LOG_POLL: DurationMs = DurationMs::from_ms(100);
-/// Between two looks at whether a port that did not speak what its route promises does now.
+/// The interval for rechecking a port that did not speak its route's protocol.
 pub const ROUTE_CHECK: DurationMs = DurationMs::from_secs(60);
 /// What an edge marks its listening sockets with (`SO_MARK`): the firewall of instances lets connections to
 /// them pass like all others. It has none of the bits that kube-proxy, Cilium and Tailscale use.
@@ -245,15 +244,15 @@ pub const MEMORY_HEADROOM: ByteSize = ByteSize::from_mib(256);
 
 /// Connections a server holds open at once, if the process may have as many; more wait in the kernel's queue.
 pub const SERVER_CONNECTIONS: usize = 24_576;
-/// Files of a server's process that are kept free of connections: for its log, its journal and other members.
+/// File descriptors that a server reserves for its log, its journal and its peers.
 pub const SERVER_FILES: usize = 512;
-/// How long a client may take to say the head of a request; an idle connection ends after it too.
+/// The timeout for reading a request head; also the idle timeout of a connection.
 pub const REQUEST_HEAD_WAIT: DurationMs = DurationMs::from_secs(30);
-/// How long a client may take to say the body of a request.
+/// The timeout for reading a request body.
 pub const REQUEST_BODY_WAIT: DurationMs = DurationMs::from_secs(30);
-/// Between two looks whether the socket for clients of a server's own machine is still there.
+/// The interval at which a server checks that its local socket still exists.
 pub const LOCAL_SOCKET_LOOK: DurationMs = DurationMs::from_secs(2);
-/// How long a server goes on reading a body that is too large, so that the answer is read too.
+/// How long a server drains an oversized body, so that the client reads the response.
 pub const REQUEST_DRAIN_WAIT: DurationMs = DurationMs::from_secs(5);
 /// How long a write waits for its verdict before its answer is *unknown*; less than [`CLIENT_ANSWER`].
 pub const VERDICT_WAIT: DurationMs = DurationMs::from_secs(15);
@@ -261,15 +260,15 @@ pub const VERDICT_WAIT: DurationMs = DurationMs::from_secs(15);
 pub const ASK_WAIT: DurationMs = DurationMs::from_secs(10);
 /// Log requests that one agent may have waiting.
 pub const ASKS_PER_NODE: usize = 16;
-/// Pieces of a log on their way from an agent to its reader.
+/// Log chunks buffered between an agent and a reader.
 pub const ASK_PIECES: usize = 16;
-/// How long a server that stops lets answers under way finish.
+/// How long a stopping server lets responses finish.
 pub const SERVER_DRAIN: DurationMs = DurationMs::from_secs(5);
 
 /// The largest message between members, or its answer: entries for one member, at least one of which
 /// always fits. More closes the connection.
 pub const PEER_MESSAGE: usize = 2 * BATCH_BYTES;
-/// A larger message between members goes in pieces of this size, and small ones go in between.
+/// Larger peer messages are split into pieces of this size, interleaved with small messages.
 pub const PEER_PIECE: usize = 64 << 10;
 /// The first message on a connection between members, before they are authenticated.
 pub const PEER_HELLO: usize = 4 << 10;
@@ -279,27 +278,26 @@ pub const PEER_REQUESTS: usize = 128;
 pub const PEER_CONNECTIONS: usize = 256;
 /// How long reaching another member may take: connection, TLS and greeting together.
 pub const PEER_CONNECT: DurationMs = DurationMs::from_secs(2);
-/// How long one that connects may take until it is known who it is; how long its reason is left to
-/// be read when it is refused, too.
+/// The timeout for a connecting peer to authenticate; also the time it gets to read a refusal.
 pub const PEER_GREETING: DurationMs = DurationMs::from_secs(5);
-/// Between two signs of life on a connection between members.
+/// The ping interval between members.
 pub const PEER_PING: DurationMs = DurationMs::from_secs(1);
 /// A connection between members on which nothing came or could be sent for this long is lost.
 pub const PEER_SILENCE: DurationMs = DurationMs::from_secs(5);
-/// A connection to a member that nothing was asked of for this long is closed until it is needed.
+/// An unused connection to a member is closed after this time.
 pub const PEER_IDLE: DurationMs = DurationMs::from_secs(60);
-/// The first wait before a member is tried again; doubles each time. Short, for an election waits.
+/// The first wait before a member is tried again; doubles each time. Short, because elections depend on it.
 pub const PEER_RETRY_MIN: DurationMs = DurationMs::from_ms(50);
 /// The longest such wait.
 pub const PEER_RETRY_MAX: DurationMs = DurationMs::from_secs(1);
-/// A leader heard within this time has told all there is to know of who is a member.
+/// The member list counts as current if the leader was heard within this time.
 pub const PEER_CURRENT: DurationMs = DurationMs::from_secs(3);
 /// How far behind a member's clock may be when a certificate is made for it.
 pub const PEER_CLOCK_BEHIND: DurationMs = DurationMs::from_secs(24 * 3600);
 
-/// How long a certificate lasts that the API shows to clients.
+/// The lifetime of the API's certificates.
 pub const API_CERTIFICATE_LIFE: DurationMs = DurationMs::from_secs(90 * 24 * 3600);
-/// With so much of it left another is made.
+/// A certificate is renewed when this much of its lifetime remains.
 pub const API_CERTIFICATE_LEFT: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
 /// Addresses of a machine for which certificates are kept.
 pub const API_CERTIFICATES: usize = 32;
@@ -318,7 +316,7 @@ pub const CONFIRMATION_LIFE: DurationMs = DurationMs::from_secs(120);
 pub const CONFIRMATIONS_PER_ACTOR: usize = 8;
 /// Such tokens one server keeps; past that the oldest of the user with the most makes room.
 pub const CONFIRMATIONS: usize = 256;
-/// The state that one explanation may be bound to, as JSON.
+/// The maximum size, as JSON, of the state that an explanation is bound to.
 pub const CONFIRMATION_STATE: usize = 64 << 10;
 /// The reason given for a guarded act, in characters.
 pub const REASON_CHARS: usize = 500;
@@ -334,60 +332,60 @@ pub const JOURNAL_TEXT: usize = 4 << 10;
 pub const JOURNAL_BODY: usize = 4 << 10;
 /// Lines of the journal that are kept in memory for readers.
 pub const JOURNAL_RECENT: usize = 512;
-/// Lines of one page that one member reads of its journal, and their size, about.
+/// Lines in one page of a member's journal, and their approximate size.
 pub const JOURNAL_PAGE: usize = 500;
 /// See [`JOURNAL_PAGE`].
 pub const JOURNAL_PAGE_BYTES: usize = 1 << 20;
 /// Lines and events that one page may look through for those that fit a filter.
 pub const AUDIT_SCAN: usize = 20_000;
-/// Attempts that wait to be written down; one more is counted as lost, and the count is written.
+/// Attempts queued for the journal; further ones are counted as lost, and the count is recorded.
 pub const AUDIT_QUEUE: usize = 1024;
 /// Attempts that are written and made durable at once.
 pub const AUDIT_BATCH: usize = 256;
-/// How long an answer waits for its attempt to be written down.
+/// How long a response waits for its attempt to be recorded.
 pub const AUDIT_WAIT: DurationMs = DurationMs::from_secs(2);
-/// Between two looks at what has ended: windows of floods, explained acts, a disk that has space again.
+/// The interval for checking expired flood windows, expired explanations, and free disk space.
 pub const AUDIT_TICK: DurationMs = DurationMs::from_ms(500);
 /// The window in which a source's denials are counted.
 pub const FLOOD_WINDOW: DurationMs = DurationMs::from_secs(60);
 /// Denials of one source that are written one by one in a window; the rest is counted.
 pub const FLOOD_LINES: u64 = 20;
-/// Sources that are told apart in a window; all others are counted as one.
+/// Sources counted separately in a window; all others are counted together.
 pub const FLOOD_SOURCES: usize = 1024;
 /// How long another member may take to give a page of its journal.
 pub const AUDIT_ANSWER: DurationMs = DurationMs::from_secs(2);
-/// How long another member may take to hold its journal against its chain.
+/// The timeout for another member to verify its journal.
 pub const AUDIT_VERIFY: DurationMs = DurationMs::from_secs(60);
 /// Lines of one member's journal about one request that are shown.
 pub const REQUEST_LINES: usize = 50;
-/// Between two looks of a stream at the members' journals.
+/// The interval at which a stream polls the members' journals.
 pub const AUDIT_LOOK: DurationMs = DurationMs::from_secs(1);
-/// What the entry that opens an epoch says of its reason.
+/// The maximum size of the reason in the entry that opens an epoch.
 pub const EPOCH_REASON: usize = 4 << 10;
-/// Files of entries that were cut and are kept aside; past that the oldest stay.
+/// Files of truncated entries that are kept; beyond that only the oldest remain.
 pub const ASIDE_FILES: usize = 64;
 /// Damaged files of a log that are kept; past that nothing is repaired.
 pub const QUARANTINE_FILES: usize = 32;
-/// Entries that another member gives at once to a damaged log, about; one always.
+/// Approximate bytes of entries that a peer sends at once for a repair; at least one entry.
 pub const REPAIR_PIECE: usize = 4 << 20;
 /// How long another member may take to answer a question about a damaged log.
 pub const REPAIR_ANSWER: DurationMs = DurationMs::from_secs(10);
-/// How long a leader may take to show that it leads, and to make what it has durable.
+/// The timeout for a leader to confirm its leadership and sync its log.
 pub const REPAIR_LEAD: DurationMs = DurationMs::from_secs(5);
-/// For so long a leader is asked for; then what can be read behind the damage is proof enough.
+/// How long a repair looks for a leader; after that, readable entries beyond the damage are proof enough.
 pub const REPAIR_LEADER_WAIT: DurationMs = DurationMs::from_secs(3);
-/// A member with a damaged log whom no other has answered for so long gives up.
+/// A member with a damaged log gives up if no peer responds for this long.
 pub const REPAIR_ALONE: DurationMs = DurationMs::from_secs(30);
-/// So many damaged places of a log are repaired at one start.
+/// Damaged regions of a log that are repaired in one start.
 pub const REPAIR_PLACES: usize = 64;
-/// How long a handover may take that an operator has confirmed.
+/// The timeout of a confirmed handover.
 pub const HANDOVER: DurationMs = DurationMs::from_secs(10);
-/// How long a node remembers why the lead is about to be handed to it.
+/// How long the target of a handover remembers its reason.
 pub const HANDOVER_REMEMBERED: DurationMs = DurationMs::from_secs(5);
-/// How long a leader that stops tries to hand the lead to another voter.
+/// How long a stopping leader tries to transfer leadership.
 pub const HANDOVER_ON_STOP: DurationMs = DurationMs::from_secs(1);
 
-/// Entries of the log that a backup puts into one object, about: with one batch more at the most.
+/// Approximate bytes of log entries in one backup object; exceeded by at most one batch.
 pub const BACKUP_PART: usize = 8 << 20;
 /// The largest object of a backup besides its manifest, sealed or not.
 pub const BACKUP_OBJECT: usize = 2 * (BACKUP_PART + BATCH_BYTES);
@@ -401,67 +399,67 @@ pub const BACKUP_GRACE: DurationMs = DurationMs::from_secs(24 * 3600);
 pub const ARCHIVE_GRACE: DurationMs = DurationMs::from_secs(60);
 /// One call to a store of backups over the network.
 pub const BACKUP_CALL: DurationMs = DurationMs::from_secs(120);
-/// How long calls to a store of backups are tried again before they have failed.
+/// How long calls to a backup store are retried.
 pub const BACKUP_RETRY: DurationMs = DurationMs::from_secs(60);
-/// How often, at most.
+/// The maximum number of such retries.
 pub const BACKUP_RETRIES: usize = 5;
-/// How long a cluster that claims a place for backups waits for others that claim it too to give way.
+/// How long a cluster that claims a backup destination waits for competing claims to be withdrawn.
 pub const CLAIM_WAIT: DurationMs = DurationMs::from_secs(10);
 /// The timeout for claiming a place for backups; well below [`CLAIM_ENDS`].
 pub const CLAIM: DurationMs = DurationMs::from_secs(600);
 /// Older claims are ignored: their server was killed.
 pub const CLAIM_ENDS: DurationMs = DurationMs::from_secs(3600);
-/// One text in what the log notes of a backup, in characters: a place, a name, a reason.
+/// Characters in one text field of a backup event: a destination, a name, a reason.
 pub const BACKUP_TEXT: usize = 400;
-/// Between two backups that a server makes by itself, unless told otherwise.
+/// The default interval of automatic backups.
 pub const BACKUP_EVERY: DurationMs = DurationMs::from_secs(24 * 3600);
-/// The shortest that may be.
+/// The minimum backup interval.
 pub const BACKUP_EVERY_MIN: DurationMs = DurationMs::from_secs(1);
-/// Backups that a server keeps, unless told otherwise.
+/// The default number of backups to keep.
 pub const BACKUPS_KEPT: usize = 14;
-/// Between two looks of a server at what of its log is not archived yet, unless told otherwise.
+/// The default interval of log archiving.
 pub const ARCHIVE_EVERY: DurationMs = DurationMs::from_secs(10);
-/// Between two drills of a server, unless told otherwise.
+/// The default interval of restore drills.
 pub const DRILL_EVERY: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
-/// A drill leaves this much space free where it restores to; without it, it ends.
+/// A drill aborts rather than leave less free space than this.
 pub const DRILL_LEAVES: ByteSize = ByteSize::from_mib(256);
 /// The first wait before a step of a backup that failed is tried again; doubles each time.
 pub const BACKUP_AGAIN_MIN: DurationMs = DurationMs::from_secs(1);
 /// The longest such wait.
 pub const BACKUP_AGAIN_MAX: DurationMs = DurationMs::from_secs(300);
-/// A step that goes on failing is noted in the log this often.
+/// A step that keeps failing is recorded in the log at this interval.
 pub const BACKUP_FAILED_AGAIN: DurationMs = DurationMs::from_secs(3600);
-/// A step that fails again after it had worked is noted again only after this time.
+/// A step that fails again after a success is recorded again only after this time.
 pub const BACKUP_FAILED_APART: DurationMs = DurationMs::from_secs(300);
-/// How long a command may take that gives the key of a backup.
+/// The timeout of the command that prints the backup key.
 pub const KEY_COMMAND: DurationMs = DurationMs::from_secs(30);
 /// The longest text that can be a key, whitespace around it included.
 pub const KEY_TEXT: usize = 4 << 10;
 
 /// The longest identity of a log, in bytes.
 pub const IDENTITY_BYTES: usize = 200;
-/// No plan has a higher generation: what is above was never counted.
+/// The highest valid plan generation.
 pub const GENERATION_MAX: Generation = Generation::new(1 << 52);
 /// Logs that one log can have adopted plans of; past that the first adopted are forgotten.
 pub const ADOPTED_LOGS: usize = 64;
 /// Instances that an adoption can name as not running.
 pub const ADOPT_ABSENT: usize = 16_384;
-/// Nodes told one by one in what an adoption does, and names in one line of it; the rest is counted.
+/// Nodes described individually in an adoption's explanation, and names in one line; the rest are counted.
 pub const ADOPT_NAMED: usize = 8;
 /// Nodes that the facts of an adoption, and the status of the cluster, have a row for.
 pub const ADOPT_NODES: usize = 256;
-/// How long agents keep what an adoption stops until every edge has let go of it.
+/// How long agents keep instances that an adoption stops, while edges still route to them.
 pub const ADOPT_EDGES: DurationMs = DurationMs::from_secs(10);
 
 /// Users.
 pub const PEOPLE: usize = 10_000;
-/// Living tokens of one person.
+/// Valid tokens of one user.
 pub const TOKENS_OF_A_PERSON: usize = 50;
 /// Scopes of one service principal.
 pub const SCOPES: usize = 32;
 /// The longest scope.
 pub const SCOPE_CHARS: usize = 64;
-/// The shortest password: what NIST SP 800-63B (revision 4, 3.1.1.2) asks of one that stands alone.
+/// The minimum password length, as NIST SP 800-63B (revision 4, 3.1.1.2) requires for a single factor.
 pub const PASSWORD_SHORTEST: usize = 15;
 /// The longest password in bytes.
 pub const PASSWORD_LONGEST: usize = 1024;
@@ -474,23 +472,23 @@ pub const ARGON2_KIB: u32 = 19 * 1024;
 pub const ARGON2_PASSES: u32 = 2;
 /// Passwords hashed at once; one less from devices without an earlier login.
 pub const PASSWORD_HASHERS: usize = 2;
-/// Passwords that may wait to be hashed, and as many of such devices; one more is turned away.
+/// Passwords queued for hashing, and as many again from known devices; further ones are rejected.
 pub const PASSWORDS_WAITING: usize = 32;
-/// Failed logins within [`LOGIN_WINDOW`] of one device in which the member has logged in before, and under one name
-/// from one address; then it waits there.
+/// Failed logins within [`LOGIN_WINDOW`] per known device, and per name and address; further logins from there are
+/// throttled.
 pub const LOGIN_FAILURES: u32 = 10;
-/// Failed logins within [`LOGIN_WINDOW`] from one address; then all other devices there wait.
+/// Failed logins within [`LOGIN_WINDOW`] per address; then unknown devices at that address are throttled.
 pub const LOGIN_FAILURES_PER_ADDRESS: u32 = 50;
-/// Failed logins within [`LOGIN_WINDOW`] under one name; then the name waits on all other devices. So many networks
-/// together guess 10 million passwords in a year, and the shortest has [`PASSWORD_SHORTEST`] characters.
+/// Failed logins within [`LOGIN_WINDOW`] per name; then the name is throttled on unknown devices. This allows 10
+/// million guesses a year against passwords of at least [`PASSWORD_SHORTEST`] characters.
 pub const LOGIN_FAILURES_PER_NAME: u32 = 100;
 /// The window in which failed logins are counted.
 pub const LOGIN_WINDOW: DurationMs = DurationMs::from_secs(300);
 /// Names, addresses and devices whose failed logins are counted; past it those with the fewest are forgotten.
 pub const LOGIN_COUNTED: usize = 10_000;
-/// How long a device is known in which a member has logged in.
+/// How long a device stays known after a login.
 pub const DEVICE_LIFE: DurationMs = DurationMs::from_secs(365 * 24 * 3600);
-/// How long a login waits for the key with which its device is known again; without it, it goes on.
+/// How long a login waits for the key that signs device cookies; it then proceeds without it.
 pub const DEVICE_KEY_WAIT: DurationMs = DurationMs::from_secs(2);
 /// A session expires after this long without a request.
 pub const SESSION_IDLE: DurationMs = DurationMs::from_secs(30 * 60);
@@ -504,12 +502,12 @@ pub const SESSIONS: usize = 10_000;
 pub const ISSUER: usize = 512;
 /// The longest subject of a provider, in bytes: what OpenID Connect Core 1.0, section 2, lets it be.
 pub const SUBJECT: usize = 255;
-/// Providers that one server lets people log in by way of.
+/// OpenID providers of one server.
 pub const PROVIDERS: usize = 8;
 /// The largest file that names them.
 pub const PROVIDERS_FILE: u64 = 64 << 10;
-/// Logins that came back from a provider and are remembered, so that none does so twice; past it the oldest is
-/// forgotten, and the provider takes its code once.
+/// Completed provider logins remembered to prevent replay. Beyond that the oldest is forgotten; the provider still
+/// accepts each code only once.
 pub const LOGINS_BACK: usize = 1024;
 /// How long a login may take at its provider.
 pub const LOGIN_PENDING: DurationMs = DurationMs::from_secs(600);
@@ -519,15 +517,15 @@ pub const PROVIDER_ANSWER: usize = 256 << 10;
 pub const PROVIDER_KEYS: usize = 64;
 /// How long one answer of a provider may take, to its last byte.
 pub const PROVIDER_WAIT: DurationMs = DurationMs::from_secs(5);
-/// Logins that wait for answers of one provider at once; one more is turned away.
+/// Concurrent logins that wait for one provider; further ones are rejected.
 pub const PROVIDER_ASKED: usize = 8;
-/// How long what a provider says of itself, its keys among it, is believed.
+/// How long a provider's metadata and keys are cached.
 pub const PROVIDER_KEPT: DurationMs = DurationMs::from_secs(3600);
-/// Requests that one token or person may make in a second, over a while; nodes have no such limit.
+/// The sustained request rate of one token or user, per second. Nodes are not limited.
 pub const REQUESTS_PER_SECOND: u32 = 1_000;
-/// Requests that one token or person may make at once after a pause.
+/// The request burst of one token or user.
 pub const REQUESTS_BURST: u32 = 4_000;
-/// Askers whose requests are counted; past it the one that was quiet for longest is forgotten.
+/// Callers tracked by the rate limiter; beyond that the least recently active is evicted.
 pub const ASKERS_COUNTED: usize = 10_000;
 
 /// The body of a form of the web page.
@@ -543,26 +541,26 @@ pub const CONFIG_START: DurationMs = DurationMs::from_secs(3);
 pub const CONFIG_RETRY_MIN: DurationMs = DurationMs::from_ms(100);
 /// The longest such wait.
 pub const CONFIG_RETRY_MAX: DurationMs = DurationMs::from_secs(15);
-/// The first wait before a file is written again, or its reader told again, after that failed; doubles each time, up
-/// to [`CONFIG_RETRY_MAX`].
+/// The first wait before a file is written again, or its reader notified again, after that failed; doubles each time,
+/// up to [`CONFIG_RETRY_MAX`].
 pub const CONFIG_AGAIN: DurationMs = DurationMs::from_secs(1);
-/// Failures in a row after which a server is left alone for at least [`CONFIG_BREAKER_REST`].
+/// Consecutive failures after which a server is skipped for at least [`CONFIG_BREAKER_REST`].
 pub const CONFIG_BREAKER: u32 = 3;
 /// See [`CONFIG_BREAKER`].
 pub const CONFIG_BREAKER_REST: DurationMs = DurationMs::from_secs(2);
-/// Clients that lost a server together ask the next one spread over this time.
+/// The jitter over which clients that lost a server together connect to the next one.
 pub const CONFIG_SPREAD: DurationMs = DurationMs::from_ms(300);
 /// Changes that a reader in a client may be behind; more are merged into one.
 pub const CONFIG_CHANGES: usize = 256;
-/// Between two writes of a client's copy on disk.
+/// The minimum interval between writes of a client's disk cache.
 pub const CONFIG_KEEP_SPACING: DurationMs = DurationMs::from_secs(1);
-/// How often a client notes on disk that its copy still holds.
+/// How often a client records on disk that its cache is still current.
 pub const CONFIG_KEEP_NOTE: DurationMs = DurationMs::from_secs(60);
-/// A copy that no server has confirmed for so long is stale, unless told otherwise.
+/// The default age at which an unconfirmed cache is stale.
 pub const CONFIG_STALE: DurationMs = DurationMs::from_secs(300);
 /// Steps that a template takes to write a file.
 pub const TEMPLATE_STEPS: u64 = 50_000_000;
-/// The largest copy of what a client follows, on disk and on its way there.
+/// The maximum size of a client's cache, on disk and in transit.
 pub const CONFIG_CACHE: u64 = 256 << 20;
 /// The largest bootstrap file.
 pub const CONFIG_BOOTSTRAP: u64 = 8 << 20;
@@ -609,46 +607,45 @@ pub const CONFIG_APPROVALS: u8 = 16;
 pub const CONFIG_REVIEWERS: usize = 64;
 /// How far ahead a change can be scheduled.
 pub const CONFIG_AHEAD: DurationMs = DurationMs::from_secs(366 * 24 * 3600);
-/// Changes that were due at one moment and are published in one look.
+/// Due changes that are published in one pass.
 pub const CONFIG_DUE: usize = 64;
 /// The longest schema of a namespace.
 pub const CONFIG_SCHEMA: usize = 256 << 10;
-/// Steps that a schema takes to look at one value, each reference followed.
+/// Steps that a schema may take to validate one value, with references followed.
 pub const CONFIG_SCHEMA_STEPS: usize = 20_000;
-/// The same over all parts of the values that one command has looked at. Nothing else is decided meanwhile, and
-/// a step takes some nanoseconds.
+/// The same over all parts of the values that one command validates. A step takes a few nanoseconds and blocks other
+/// decisions.
 pub const CONFIG_SCHEMA_WORK: u64 = 100_000_000;
-/// The same for a value of which is said what is wrong with it, and where: that takes memory for each step.
+/// The same for a value whose violations are reported with their paths, which takes memory for each step.
 pub const CONFIG_SCHEMA_TOLD: u64 = 200_000;
-/// Bytes that all patterns of a schema take together when they are made ready, about.
+/// Approximate bytes of all compiled patterns of a schema.
 pub const CONFIG_SCHEMA_PATTERNS: usize = 32 << 20;
-/// Bytes of schemas that are made ready for one command, the first time that a server needs them: some hundred
-/// nanoseconds each, and nothing else is decided meanwhile. One schema always fits; the next time goes on with the rest.
+/// Bytes of schemas compiled for one command, on their first use by a server. Each byte takes a few hundred nanoseconds
+/// and blocks other decisions. One schema always fits; the next attempt compiles the rest.
 pub const CONFIG_SCHEMAS_READ: u64 = CONFIG_SCHEMA as u64;
-/// For how long a write waits when more schemas have to be read for it first; less than [`VERDICT_WAIT`].
+/// How long a write waits for more schemas to be compiled; less than [`VERDICT_WAIT`].
 pub const CONFIG_SCHEMAS_WAIT: DurationMs = DurationMs::from_secs(5);
-/// Values that a new schema is held against before it is set.
+/// Values that are validated against a new schema before it is set.
 pub const CONFIG_SCHEMA_VALUES: usize = 20_000;
-/// Values that schemas require and that are looked for, for one command: when a schema is set, and when something
-/// goes away that others inherit.
+/// Required values that one command checks, when it sets a schema or removes something inherited.
 pub const CONFIG_REQUIRED: u64 = 50_000;
-/// Bytes of values in one page of a list, about; one value always.
+/// Approximate bytes of values in one page of a list; at least one value.
 pub const CONFIG_PAGE_BYTES: u64 = 4 << 20;
-/// Bytes of values that are looked at for one page of a search; it goes on with the next.
+/// Bytes of values scanned for one page of a search; the next page continues the scan.
 pub const CONFIG_SEARCH_BYTES: u64 = 8 << 20;
-/// Events that are read for one page of values as they were.
+/// Events read for one page of historical values.
 pub const CONFIG_PAST_EVENTS: usize = 64;
 /// Watches of configuration that one server holds open, long polls among them.
 pub const CONFIG_WATCHES: usize = 20_000;
-/// Bytes of values in one message of a watch, about; what is larger comes in several.
+/// Approximate bytes of values in one watch message; larger updates are split.
 pub const CONFIG_NEWS: u64 = 2 << 20;
 /// Values in one message of a watch.
 pub const CONFIG_NEWS_VALUES: usize = 1_000;
-/// Bytes of news that a watch makes at once when it catches up, about; one message always.
+/// Approximate bytes of updates that a watch builds at once while catching up; at least one message.
 pub const CONFIG_NEWS_BATCH: u64 = 256 << 10;
-/// News of one namespace that are kept for watches that are a little late.
+/// Updates of one namespace that are cached for lagging watches.
 pub const CONFIG_NEWS_KEPT: usize = 64;
-/// Bytes of all news that are kept; beyond it, late watches read the log.
+/// Bytes of all cached updates; beyond that, lagging watches read the log.
 pub const CONFIG_NEWS_MEMORY: usize = 64 << 20;
 /// Watches that read the log at the same time.
 pub const CONFIG_CATCH_UPS: usize = 4;
@@ -666,15 +663,15 @@ pub const WEBHOOK_KINDS: usize = 32;
 pub const WEBHOOK_WAITING: usize = 10_000;
 /// Events that were given up and are remembered for one webhook, to be sent again.
 pub const WEBHOOK_DEAD: usize = 1_000;
-/// Events whose delivery is written down at once.
+/// Deliveries recorded in one batch.
 pub const WEBHOOK_BATCH: usize = 100;
-/// How long what was delivered may go without being written down.
+/// How long a delivery may remain unrecorded.
 pub const WEBHOOK_NOTED: DurationMs = DurationMs::from_secs(2);
 /// Times that one event is sent before it is given up.
 pub const WEBHOOK_TRIES: u32 = 12;
 /// Events that were given up in a row, after which a webhook is suspended.
 pub const WEBHOOK_PATIENCE: u32 = 3;
-/// The first wait before an event is sent again; each next one is twice as long, more or less.
+/// The first retry delay of an event; each further one is roughly twice as long.
 pub const WEBHOOK_AGAIN: DurationMs = DurationMs::from_secs(1);
 /// The longest of those waits, as a multiple of the first. A webhook that is suspended is tried as often.
 pub const WEBHOOK_AGAIN_MOST: u64 = 300;
@@ -682,39 +679,38 @@ pub const WEBHOOK_AGAIN_MOST: u64 = 300;
 pub const WEBHOOK_ANSWER: DurationMs = DurationMs::from_secs(10);
 /// Bytes of an answer of a webhook that are read.
 pub const WEBHOOK_ANSWER_BYTES: usize = 4 << 10;
-/// The longest text about why something was not delivered, in characters.
+/// The maximum length of a delivery error, in characters.
 pub const WEBHOOK_WHY: usize = 300;
-/// Deliveries that the member that leads remembers of one webhook.
+/// Recent deliveries that the leader remembers per webhook.
 pub const WEBHOOK_RECENT: usize = 50;
 /// The longest id of a client.
 pub const CONFIG_CLIENT: usize = 128;
-/// Stages in which a release goes out.
+/// Stages of a rollout.
 pub const CONFIG_STAGES: usize = 16;
 /// Clients that all stages of a release name.
 pub const CONFIG_NAMED_CLIENTS: usize = 256;
-/// The longest time that one stage of a release lasts by itself.
+/// The maximum bake time of a stage.
 pub const CONFIG_BAKE: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
-/// How often a client says which release it has, and whether it is well, if neither has changed.
+/// The heartbeat interval of a client whose status is unchanged.
 pub const CONFIG_CLIENT_SAYS: DurationMs = DurationMs::from_secs(30);
-/// A client that goes on to speak has said its next word within this time: [`CONFIG_CLIENT_SAYS`], and a while for
-/// the way.
+/// The next heartbeat of a running client is due within this time: [`CONFIG_CLIENT_SAYS`] plus transit time.
 pub const CONFIG_CLIENT_DUE: DurationMs = DurationMs::from_secs(35);
-/// A client that said it would go on to speak, and has said nothing for this time, is not well: one word may be lost
-/// while another server begins to lead. Shorter than [`CONFIG_CLIENT_FORGOTTEN`], so that it is noticed.
+/// A client that promised more heartbeats is unhealthy after this much silence; one heartbeat may be lost in a leader
+/// change. Shorter than [`CONFIG_CLIENT_FORGOTTEN`], so that it is noticed.
 pub const CONFIG_CLIENT_MISSED: DurationMs = DurationMs::from_secs(90);
-/// How long a client that ends waits for a server to hear it.
+/// The timeout of an exiting client's last heartbeat.
 pub const CONFIG_FAREWELL: DurationMs = DurationMs::from_secs(2);
-/// How long a program has to run before `config exec` says that it is well.
+/// How long a program has to run before `config exec` reports it healthy.
 pub const CONFIG_PROVEN: DurationMs = DurationMs::from_secs(10);
-/// What a client said is forgotten after this time.
+/// A heartbeat expires after this time.
 pub const CONFIG_CLIENT_FORGOTTEN: DurationMs = DurationMs::from_secs(120);
-/// Clients whose word a server keeps.
+/// Clients whose heartbeat a server keeps.
 pub const CONFIG_CLIENTS: usize = 20_000;
-/// Clients of these that one token, member or node speaks for: a whole fleet may have one token.
+/// Such clients per token, user or node; a whole fleet may share one token.
 pub const CONFIG_CLIENTS_OF_ONE: usize = 10_000;
-/// The longest word of a client about how it is, in bytes.
+/// The maximum size of a client's problem text, in bytes.
 pub const CONFIG_CLIENT_WORDS: usize = 256;
-/// Of a hundred clients that have a new release, so many may be unwell before it is paused.
+/// The percentage of unhealthy clients with a new release that a rollout tolerates before it pauses.
 pub const CONFIG_UNWELL: usize = 10;
 /// Bytes of a value that an event is shown with; of a longer one only the size is.
 pub const EVENT_VALUE: usize = 256;
@@ -731,5 +727,5 @@ pub const SECRET_VALUE: usize = 64 << 10;
 pub const SECRETS_BYTES: usize = 1 << 20;
 /// What sealing adds to a value: a nonce and a tag.
 pub const SECRET_SEAL: usize = 12 + 16;
-/// Versions of an environment's secrets that can be gone back to, besides those that instances have.
+/// Versions of an environment's secrets that can be restored, besides those that instances have.
 pub const SECRET_VERSIONS: u32 = 50;

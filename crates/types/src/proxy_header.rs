@@ -11,7 +11,7 @@ const VERSION_2_PROXY: u8 = 0x21;
 const TCP_OVER_IPV4: u8 = 0x11;
 const TCP_OVER_IPV6: u8 = 0x21;
 
-/// The header of version 1 for a connection from `client` to `edge`, the address that the client spoke to.
+/// The header of version 1 for a connection from `client` to `edge`, the address that the client connected to.
 pub fn header_v1(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
     let (from, to) = (client.ip().to_canonical(), edge.ip().to_canonical());
     let (from_port, to_port) = (client.port(), edge.port());
@@ -22,9 +22,9 @@ pub fn header_v1(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
     .into_bytes()
 }
 
-/// The header of version 2 for a connection from `client` to `edge`, the address that the client spoke to.
+/// The header of version 2 for a connection from `client` to `edge`, the address that the client connected to.
 ///
-/// Addresses of IPv4 that a dual-stack listener shows as IPv6 are written as what they are.
+/// IPv4-mapped addresses of a dual-stack listener are written as IPv4.
 pub fn header(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
     let (from, to) = (client.ip().to_canonical(), edge.ip().to_canonical());
     let (family, addresses) = match (from, to) {

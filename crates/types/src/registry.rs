@@ -1,4 +1,4 @@
-//! Registries: which one a reference names, and what logs in there.
+//! Registry names and credentials.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -6,14 +6,14 @@ use std::fmt;
 /// Docker Hub, as people name it. References without a registry mean it.
 pub const DOCKER_HUB: &str = "docker.io";
 
-/// The names under which Docker Hub is asked.
+/// The host names of Docker Hub.
 const HUB_HOSTS: [&str; 3] = [DOCKER_HUB, "index.docker.io", "registry-1.docker.io"];
 
 /// The user name that stands for an identity token, as in the protocol of Docker's credential helpers.
 const IDENTITY_TOKEN: &str = "<token>";
 
-/// Splits a reference into its registry, if it names one, and the rest. The first part is a registry if it could be
-/// no name of a user there: Docker's rule.
+/// Splits a reference into its registry, if it names one, and the rest. The first part is a registry if it cannot be a
+/// user name: Docker's rule.
 pub fn split_registry(reference: &str) -> (Option<&str>, &str) {
     match reference.split_once('/') {
         Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => (Some(host), rest),
@@ -21,8 +21,8 @@ pub fn split_registry(reference: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// The registry that a reference names, as its login is kept: host and port in small letters, `docker.io` for Docker
-/// Hub. None for a layout.
+/// The registry that a reference names, as its login is kept: host and port in lower case, `docker.io` for Docker Hub.
+/// None for a layout.
 pub fn login_name(reference: &str) -> Option<String> {
     if reference.starts_with("oci:") {
         return None;
@@ -30,7 +30,7 @@ pub fn login_name(reference: &str) -> Option<String> {
     Some(split_registry(reference).0.map_or_else(|| DOCKER_HUB.to_owned(), registry_name))
 }
 
-/// The name of a registry from how people and programs write it: `https://index.docker.io/v1/` is `docker.io`.
+/// Normalizes a registry name: `https://index.docker.io/v1/` is `docker.io`.
 pub fn registry_name(written: &str) -> String {
     let written = written.trim();
     let bare = written.split_once("://").map_or(written, |(_, rest)| rest);
@@ -48,7 +48,7 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// One that is exchanged for access tokens, and is no password.
+    /// An identity token, which is exchanged for access tokens.
     pub fn identity_token(token: String) -> Self {
         Self { username: IDENTITY_TOKEN.to_owned(), secret: token }
     }

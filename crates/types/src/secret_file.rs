@@ -1,9 +1,8 @@
 //! The file in which an instance finds its secrets: one `NAME='value'` after the other, sorted by name.
 //!
-//! The form is that of a POSIX shell, and the smallest part of it that can say everything: a value stands
-//! between single quotes, where every byte means itself, line breaks included. A single quote in a value ends
-//! the quotes, stands behind a backslash, and opens them again: `'\''`. So a shell reads the file with
-//! `. /run/secrets/platform.env`, and whatever reads `.env` files reads it too.
+//! The format is the smallest subset of POSIX shell syntax that can express every value: single quotes, in which every
+//! byte is literal, including line breaks. A single quote is written as `'\''`. A shell reads the file with `.
+//! /run/secrets/platform.env`, and `.env` parsers read it too.
 
 use crate::SecretKey;
 

@@ -17,18 +17,17 @@ const NAMES: [(&str, u8); 33] = [
     ("VTALRM", 26), ("PROF", 27), ("WINCH", 28), ("IO", 29), ("PWR", 30), ("SYS", 31), ("IOT", 6), ("POLL", 29),
 ];
 
-/// The first and the last signal that programs may give a meaning of their own, as the C library counts them: it keeps
-/// 32 and 33 for itself.
+/// The range of real-time signals, as the C library numbers them: it reserves 32 and 33.
 const REALTIME: std::ops::RangeInclusive<u8> = 34..=64;
 
 impl StopSignal {
-    /// What programs are asked to stop with unless they say otherwise.
+    /// The default stop signal.
     pub const TERM: Self = Self(15);
 
-    /// What ends a program at once.
+    /// The signal that kills a program.
     pub const KILL: Self = Self(9);
 
-    /// The number that the kernel knows it by.
+    /// Its number in the kernel.
     pub const fn number(self) -> i32 {
         self.0 as i32
     }

@@ -1,15 +1,15 @@
-//! Stages in which a release of configuration goes out: `canary-1,canary-2;10%:10m;50%:30m`.
+//! The stages of a configuration rollout: `canary-1,canary-2;10%:10m;50%:30m`.
 
 use crate::{ClientId, DurationMs, ParseError, limits};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
-/// Who has a new release, and for how long before it goes further.
+/// Which clients get a new release, and for how long before the next stage.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RolloutStage {
     /// Clients that get it by name.
     pub clients: BTreeSet<ClientId>,
-    /// Of a hundred clients, so many get it, as their ids fall.
+    /// The percentage of clients that get it, chosen by their ids.
     pub percent: u8,
     /// After this time the next stage begins, if clients are healthy; without it a user has to promote the
     /// release.
@@ -19,8 +19,8 @@ pub struct RolloutStage {
 /// The stages of a rollout. After the last one all clients have the release; without any they have it at
 /// once.
 ///
-/// Text form: stages joined by `;`, each of them client ids and a percentage joined by `,`, and then perhaps
-/// `:` and a time. What is there is sound: percentages never fall, and there are not too many of anything.
+/// Text form: stages joined by `;`, each of them client ids and a percentage joined by `,`, optionally followed by `:`
+/// and a duration. A parsed value is valid: percentages never decrease, and all limits are met.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stages(Arc<[RolloutStage]>);
 

@@ -20,7 +20,7 @@ impl Timestamp {
     pub const fn as_ms(self) -> u64 {
         self.0
     }
-    /// Later by `span`; stops at the end of time.
+    /// Later by `span`; saturates.
     pub const fn plus(self, span: DurationMs) -> Self {
         Self(self.0.saturating_add(span.0))
     }
@@ -28,7 +28,7 @@ impl Timestamp {
     pub const fn minus(self, span: DurationMs) -> Self {
         Self(self.0.saturating_sub(span.0))
     }
-    /// How long after `earlier` this is; nothing if it is not.
+    /// How long after `earlier` this is; zero if it is not.
     pub const fn since(self, earlier: Self) -> DurationMs {
         DurationMs(self.0.saturating_sub(earlier.0))
     }
@@ -71,7 +71,7 @@ impl DurationMs {
     pub const fn as_ms(self) -> u64 {
         self.0
     }
-    /// As people say it: rounded to the largest unit that is in it twice.
+    /// Rounded to the largest unit that fits at least twice.
     pub fn roughly(self) -> Self {
         let unit = UNITS.into_iter().map(|(_, unit)| unit).find(|unit| self.0 >= 2 * unit).unwrap_or(1);
         Self(self.0.saturating_add(unit / 2) / unit * unit)
@@ -126,8 +126,8 @@ impl<'de> Deserialize<'de> for DurationMs {
     }
 }
 
-/// Says in dates what a TLS library says in seconds of a certificate that has expired or is not valid yet, and by whose
-/// clock that is so. Any other text stays as it is.
+/// Rewrites the Unix times in a TLS library's certificate validity error as dates, and names the clock used. Other
+/// texts are unchanged.
 pub fn with_dates(why: &str) -> String {
     let kinds = [
         (

@@ -115,9 +115,9 @@ pub fn given_by(role: TokenRole) -> Vec<TokenRole> {
 /// `docs/access.md`: operations by role.
 pub fn access() -> String {
     let mut text = String::from(
-        "# Who may do what\n\n\
-         Written from the table of routes; `UPDATE_ACCESS=1` writes it anew. What is not marked is denied.\n\
-         `node` is the credential of a machine, for itself only. `all` wants no credential.\n\n\
+        "# Permissions by role\n\n\
+         Generated from the declared operations with `UPDATE_ACCESS=1`. Anything not marked is denied.\n\
+         `node` is a node's credential, valid for that node only. `all` needs no credential.\n\n\
          | method | path | what | owner | admin | operator | developer | viewer | auditor | node | all |\n\
          |---|---|---|---|---|---|---|---|---|---|---|\n",
     );

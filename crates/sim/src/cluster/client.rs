@@ -1,5 +1,4 @@
-//! People and programs that use the cluster: they ask, hear nothing, ask the same again elsewhere, and
-//! read what they are promised to be the latest.
+//! Simulated clients: they send requests, retry them elsewhere after a timeout, and do linearizable reads.
 
 use super::{Mistake, net::number, world::World};
 use crate::{
@@ -17,10 +16,10 @@ use types::NodeId;
 
 /// How long a client waits for an answer.
 const PATIENCE: Duration = Duration::from_millis(1500);
-/// A client has so many requests in mind that it may send again.
+/// Recent requests that a client remembers and may resend.
 const REMEMBERED: usize = 12;
 
-/// Asks until the round is over.
+/// Sends requests until the round ends.
 pub(crate) async fn client(world: Arc<World>) {
     let mut sent: Vec<Proposal> = Vec::new();
     let mut preferred = world.any_node();
@@ -35,7 +34,7 @@ pub(crate) async fn client(world: Arc<World>) {
         let state = state.unwrap_or_else(|| Arc::new(State::default()));
         // The clocks of clients are right.
         let mut proposals = workload::proposals(&state, &world.random, world.now(), &mut sent);
-        // Whoever sequences moves the horizon by itself.
+        // The leader advances the horizon itself.
         proposals.retain(|proposal| proposal.request.is_some() || state.cluster.is_empty());
         let excess = sent.len().saturating_sub(REMEMBERED);
         sent.drain(..excess);
@@ -54,7 +53,7 @@ pub(crate) async fn client(world: Arc<World>) {
     }
 }
 
-/// Reads from anybody, without waiting for one answer before it asks for the next.
+/// Reads from any member, without waiting for the previous response.
 pub(crate) async fn reader(world: Arc<World>, seed: u64) {
     let random = rt::SimRandom::new(seed);
     loop {
@@ -71,13 +70,13 @@ pub(crate) async fn reader(world: Arc<World>, seed: u64) {
     }
 }
 
-/// Who leads, as some member says.
+/// The leader, according to some member.
 fn leader(world: &Arc<World>) -> Option<NodeId> {
     let (_, log) = world.running(world.any_node())?;
     log.sequencer()
 }
 
-/// One call, which is remembered with its answer.
+/// Makes one call and records it with its response.
 pub(crate) async fn ask(world: &Arc<World>, node: NodeId, proposal: Proposal) -> Option<Answer> {
     let (process, core) = world.core(node)?;
     let era = world.era_of(node);
@@ -95,7 +94,7 @@ pub(crate) async fn ask(world: &Arc<World>, node: NodeId, proposal: Proposal) ->
     Some(answer)
 }
 
-/// DurableState a process do this, and waits for what comes of it, at most [`PATIENCE`].
+/// Runs this in a process and waits for the result, at most [`PATIENCE`].
 pub(crate) async fn in_process<T: 'static>(
     process: Process,
     what: impl Future<Output = T> + 'static,
@@ -107,7 +106,7 @@ pub(crate) async fn in_process<T: 'static>(
     tokio::time::timeout(PATIENCE, receiver).await.ok()?.ok()
 }
 
-/// Reads with the promise that it is the latest.
+/// A linearizable read.
 async fn read(world: &Arc<World>, node: NodeId) {
     let Some((process, log)) = world.running(node) else { return };
     let era = world.era_of(node);
@@ -129,7 +128,7 @@ async fn read(world: &Arc<World>, node: NodeId) {
     world.observed(era).knows(event);
 }
 
-/// Reads whatever is there, and how old it is.
+/// A stale read, with its age.
 async fn read_aged(world: &Arc<World>, node: NodeId) {
     let (Some((process, log)), Some((_, core))) = (world.running(node), world.core(node)) else { return };
     let era = world.era_of(node);

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use types::{DurationMs, Timestamp};
 
-/// A wall clock. It runs on, whatever becomes of the processes on its machine.
+/// A wall clock. It keeps running when the processes of its machine end.
 #[derive(Debug)]
 pub(crate) struct MachineClock {
     begun: Instant,
@@ -18,9 +18,9 @@ struct Set {
     at: Instant,
     /// How far it was ahead of the true time then, in milliseconds.
     ahead: i64,
-    /// So many milliseconds it gains in a second.
+    /// Its drift, in milliseconds per second.
     gains: i64,
-    /// How far it was ever ahead.
+    /// Its largest lead so far.
     furthest: i64,
 }
 
@@ -31,12 +31,12 @@ impl Set {
 }
 
 impl MachineClock {
-    /// One that is right, in a world that began then.
+    /// A correct clock, in a world that started at this instant.
     pub(crate) fn new(begun: Instant) -> Self {
         Self { begun, set: Mutex::new(Set { at: begun, ahead: 0, gains: 0, furthest: 0 }) }
     }
 
-    /// Somebody sets it, so that it is so many milliseconds ahead, and gains so many in each second from now on.
+    /// Sets the offset in milliseconds and the drift in milliseconds per second.
     pub(crate) fn set(&self, ahead: i64, gains: i64) {
         let furthest = self.furthest().max(ahead);
         *self.lock() = Set { at: Instant::now(), ahead, gains, furthest };
@@ -47,7 +47,7 @@ impl MachineClock {
         self.lock().ahead()
     }
 
-    /// How far it was ever ahead.
+    /// Its largest lead so far.
     pub(crate) fn furthest(&self) -> i64 {
         let set = self.lock();
         set.furthest.max(set.ahead())

@@ -1,5 +1,5 @@
-//! The disk of one life of one process: nothing of that life reaches the disk after its end, and it can
-//! be slow. It can also lie, to prove that a lie would be noticed.
+//! The disk as one incarnation of a process sees it: no write reaches the disk after the process ends. It can be slow,
+//! and it can fake syncs to prove that the invariants detect that.
 
 use super::Mistake;
 use rt::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// A [`SimDisk`] as one life of a process sees it. Clones are the same.
+/// A [`SimDisk`] as one incarnation of a process sees it. Clones are the same.
 #[derive(Clone, Debug)]
 pub(crate) struct LifeDisk {
     disk: SimDisk,
@@ -41,7 +41,7 @@ impl LifeDisk {
         self.life.ended.store(true, Ordering::SeqCst);
     }
 
-    /// Whether the process could not go on, whatever it did: it is over, or the power is.
+    /// Whether the process was killed or lost power.
     pub(crate) fn is_gone(&self) -> bool {
         self.life.ended.load(Ordering::SeqCst) || !self.disk.is_powered()
     }
@@ -51,12 +51,12 @@ impl LifeDisk {
         self.life.lag_ms.store(lag.as_millis() as u64, Ordering::SeqCst);
     }
 
-    /// What is written from now on is durable then at the earliest.
+    /// Delays the durability of new writes until this instant.
     pub(crate) fn stall(&self, until: Instant) {
         *self.stalled_until() = Some(until);
     }
 
-    /// For how long it still does not answer.
+    /// The remaining time of the stall.
     pub(crate) fn stalled(&self) -> Option<Duration> {
         let left = (*self.stalled_until())?.saturating_duration_since(Instant::now());
         (!left.is_zero()).then_some(left)

@@ -1,4 +1,4 @@
-//! What befalls a cluster: the dice choose, from the kinds of trouble that a round has.
+//! Fault injection: faults are chosen at random from the kinds enabled for a round.
 
 use super::{
     client, members,
@@ -11,7 +11,7 @@ use rt::{Fault, Operation, SimTasks};
 use std::{sync::Arc, time::Duration};
 use types::NodeId;
 
-/// A kind of trouble.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultKind {
     /// A process ends and starts again.
@@ -20,13 +20,13 @@ pub(crate) enum FaultKind {
     PowerLoss,
     /// All machines lose power at once.
     AllPowerLoss,
-    /// A way is cut in one direction.
+    /// A link is cut in one direction.
     CutOneWay,
     /// A node is cut off.
     CutOff,
-    /// Messages are slow, lost, doubled.
+    /// Messages are delayed, lost or duplicated.
     NetworkConditions,
-    /// A process gets no turn for a while.
+    /// A process is paused for a while.
     Pause,
     /// A clock is set wrong, or those of a majority, and runs too fast or too slow.
     ClockJump,
@@ -38,21 +38,21 @@ pub(crate) enum FaultKind {
     FullDisk,
     /// A disk fails.
     BadDisk,
-    /// The power goes in the middle of an operation of the disk.
+    /// Power is lost during a disk operation.
     PowerLossInWrite,
-    /// An operator promotes somebody.
+    /// An operator promotes a member.
     Promote,
     /// An operator hands over.
     HandOver,
-    /// A process stops in good order.
+    /// A process shuts down cleanly.
     Stop,
     /// A member snapshots its state.
     Snapshot,
     /// An operator fences a node.
     Fence,
-    /// An operator lets a new voter in.
+    /// An operator adds a voter.
     AddVoter,
-    /// An operator lets a member in that only reads along.
+    /// An operator adds a learner.
     AddLearner,
     /// An operator removes a member.
     Remove,
@@ -85,7 +85,7 @@ const ALL: [FaultKind; 22] = [
     FaultKind::LoseDisk,
 ];
 
-/// The kinds of trouble of a round: about half of all, so that each is seen with and without the others.
+/// The fault kinds of a round: about half of all, so that each occurs with and without the others.
 fn kinds(world: &World) -> Vec<FaultKind> {
     let mut kinds: Vec<FaultKind> = ALL.into_iter().filter(|_| world.random.percent(45)).collect();
     if world.plan.failover == Failover::Operator {
@@ -94,7 +94,7 @@ fn kinds(world: &World) -> Vec<FaultKind> {
     if world.plan.members == 1
         || kinds.iter().any(|kind| [FaultKind::Remove, FaultKind::LoseDisk].contains(kind))
     {
-        // Were it the last that votes, nobody could ever open the epoch that lifts the fence.
+        // If the last voter were fenced, no member could open the epoch that lifts the fence.
         kinds.retain(|kind| *kind != FaultKind::Fence);
     }
     if kinds.is_empty() {
@@ -103,7 +103,7 @@ fn kinds(world: &World) -> Vec<FaultKind> {
     kinds
 }
 
-/// Makes trouble until the safety phase is over.
+/// Injects faults until the safety phase ends.
 pub(crate) async fn fate(world: Arc<World>) {
     let kinds = kinds(&world);
     world.say(|| format!("{} members, {:?}, trouble: {kinds:?}", world.plan.members, world.plan.failover));
@@ -167,20 +167,20 @@ fn inject(world: &Arc<World>, kind: FaultKind) {
     }
 }
 
-/// What clocks are wrong by: seconds, hours, days.
+/// Clock offsets: seconds, hours, days.
 const WRONG_MS: [u64; 3] = [9_000, 3 * 3_600_000, 3 * 24 * 3_600_000];
 
 fn clock_jump(world: &Arc<World>, node: NodeId, wait: u64) {
     let mut nodes = world.nodes();
     let many = nodes.len() > 1 && world.random.percent(40);
     match many {
-        // All but one go by a time server that is wrong.
+        // All but one follow a wrong time server.
         true => nodes.retain(|other| *other != node),
         false => nodes = vec![node],
     }
     let far = world.random.below(WRONG_MS[world.random.below(3) as usize]).cast_signed();
     let ahead = if world.random.percent(40) { -far } else { far };
-    // Quartz is a thousand times better, and runs for longer than a round.
+    // Real clocks drift a thousand times less, but run for longer than a round.
     let gains = world.random.below(41).cast_signed() - 20;
     let numbers: Vec<u64> = nodes.iter().map(|node| number(*node)).collect();
     world.say(|| format!("clocks of {numbers:?} are {ahead} ms ahead, and gain {gains} ms each second"));
@@ -200,7 +200,7 @@ fn clock_jump(world: &Arc<World>, node: NodeId, wait: u64) {
     }
 }
 
-/// What is written there is not durable for so long.
+/// Stalls the node's disk for this long.
 pub(crate) fn stall(world: &World, node: NodeId, long: Duration) {
     let Some(life) = world.life(node) else { return };
     world.say(|| format!("{}: its disk does not answer for {long:?}", number(node)));
@@ -221,7 +221,7 @@ fn power_loss_in_write(world: &World, node: NodeId) {
     world.say(|| format!("{}: the power goes at operation {at} from now", number(node)));
 }
 
-/// Somebody, and often the one that leads: that is where it hurts.
+/// A random node, often the leader, where faults matter most.
 fn victim(world: &Arc<World>) -> NodeId {
     let leader = world.running(world.any_node()).and_then(|(_, log)| log.sequencer());
     leader.filter(|_| world.random.percent(50)).unwrap_or_else(|| world.any_node())
@@ -242,8 +242,7 @@ fn after(world: &Arc<World>, ms: u64, what: impl FnOnce(&Arc<World>) + 'static) 
     });
 }
 
-/// An operator sees that a node is gone, or believes it, and has another promoted; while that is under way
-/// anything may happen.
+/// An operator believes that a node is gone and promotes another; any fault may occur meanwhile.
 fn promote_at_the_worst_moment(world: &Arc<World>, node: NodeId, wait: u64) {
     let node = world.decides(world.era_of(node)).filter(|_| world.random.percent(50)).unwrap_or(node);
     let away = 600 + 2 * wait;
@@ -312,7 +311,7 @@ fn network(world: &Arc<World>, wait: u64) {
     after(world, wait, |world| calm(world));
 }
 
-/// The network as it is on good days.
+/// Restores normal network conditions.
 pub(crate) fn calm(world: &World) {
     let mut network = world.network();
     (network.delay_ms, network.lost, network.doubled) = (2, 0, 5);
@@ -357,8 +356,8 @@ async fn snapshot(world: Arc<World>, node: NodeId) {
     world.count(|tally| tally.snapshots += u64::from(matches!(saved, Some(Ok(_)))));
 }
 
-/// One node in each round, and none of a cluster that was recovered, which begins with one voter: were all
-/// fenced, nobody could ever lift it.
+/// At most one node per round, and none in a recovered cluster, which starts with one voter: if all were fenced, the
+/// fence could never be lifted.
 async fn fence(world: Arc<World>, node: NodeId) {
     let Some((process, log)) = world.running(node) else { return };
     let era = world.era_of(node);
@@ -374,7 +373,7 @@ async fn fence(world: Arc<World>, node: NodeId) {
     }
 }
 
-/// An operator has a node hand the lead to another.
+/// An operator transfers leadership from a node to another.
 pub(crate) async fn hand_over(world: Arc<World>, node: NodeId, to: NodeId) {
     let Some((process, log)) = world.running(node) else { return };
     let (_, why) = world.observed_by(node).wanted(to);
@@ -388,7 +387,7 @@ pub(crate) async fn hand_over(world: Arc<World>, node: NodeId, to: NodeId) {
     });
 }
 
-/// An operator has a node promoted, and remembers what it said.
+/// An operator promotes a node; the result is recorded.
 pub(crate) async fn promote(world: Arc<World>, node: NodeId) {
     let Some((process, log)) = world.running(node) else { return };
     let era = world.era_of(node);
@@ -413,7 +412,7 @@ pub(crate) async fn promote(world: Arc<World>, node: NodeId) {
     });
 }
 
-/// Ends all trouble: every machine has power and space, every process runs, every way is open.
+/// Ends all faults: every machine has power and space, every process runs, every link is up.
 pub(crate) fn heal(world: &Arc<World>) {
     world.say(|| "everything is well again".to_owned());
     world.network().cut.clear();

@@ -1,4 +1,4 @@
-//! The disk of whoever sequences does not answer for minutes, and all else is well: writes must go on elsewhere.
+//! The leader's disk hangs for minutes, with no other fault: writes must continue on another member.
 
 use super::{
     client::client,
@@ -16,10 +16,10 @@ use types::NodeId;
 
 /// Writes are executed elsewhere within this.
 const GOES_ON: Duration = Duration::from_secs(15);
-/// An operator who sees that a leader hangs asks for a handover so often.
+/// The interval at which an operator requests a handover from a hanging leader.
 const ASKS: Duration = Duration::from_secs(2);
 
-/// Plays it, until the disk answers or its process was killed. Whether writes went on.
+/// Runs the scenario until the disk responds or its process is killed. Returns whether writes continued.
 pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> bool {
     let Some(old) = round::leader(world) else { return true };
     if world.observed(world.era()).fence.is_some()

@@ -1,11 +1,11 @@
-//! A change of authority during which the power of a machine goes, at one certain operation of its disk.
+//! A leader change that is interrupted by a power loss at one chosen disk operation.
 //!
 //! ```text
 //!   formed, written ─► the primary is cut off with a write that nobody else has
 //!       ─► another is promoted ─► the n-th operation of a disk: no power ─► all is well again ─► one authority?
 //! ```
 //!
-//! What was not synced is lost, kept or torn, as the dice fall. Run for every n until there is none.
+//! Unsynced data is lost, kept or torn at random. Run it for each operation number until there is no such operation.
 
 use super::{
     Plan, Round, client, faults, members, plan, play,
@@ -26,7 +26,7 @@ use std::{
 use tokio::time::Instant;
 use types::NodeId;
 
-/// Whose power goes.
+/// Which machine loses power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Victim {
     /// The node that is to lead.
@@ -35,36 +35,36 @@ pub enum Victim {
     Voter,
 }
 
-/// When it goes.
+/// When power is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// At this operation from the moment on at which authority is to change.
+    /// At this operation, counted from the start of the leader change.
     During(u64),
-    /// At this operation after a promotion was is_promoted as done; at once, with 0. Then everybody's.
+    /// At this operation after a promotion was reported as done; immediately for 0. Then all machines lose power.
     After(u64),
 }
 
-/// What is to happen.
+/// The scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Cut {
-    /// Who may lead: with elections, the members choose by themselves.
+    /// The failover mode.
     pub failover: Failover,
-    /// Whose power goes.
+    /// Which machine loses power.
     pub victim: Victim,
-    /// When.
+    /// When power is lost.
     pub when: When,
 }
 
-/// What came of it.
+/// The result of the scenario.
 #[derive(Clone, Debug)]
 pub struct CutShort {
-    /// With the verdict on everything that was said.
+    /// The round, with the result of the invariant checks.
     pub round: Round,
     /// Whether there was such an operation at all.
     pub happened: bool,
-    /// What the promotion said; none if nothing was heard.
+    /// The result of the promotion; none if there was no response.
     pub said: Option<Promotion>,
-    /// Whether the candidate led when all was well again.
+    /// Whether the candidate was the leader after recovery.
     pub moved: bool,
 }
 
@@ -77,10 +77,10 @@ struct PowerCutOutcome {
 
 /// A promotion, and whatever is written after it, is over within this.
 const CHANGED: Duration = Duration::from_secs(7);
-/// How long a candidate may have to wait until nobody vouches for the old primary.
+/// How long a candidate may have to wait until no member vouches for the old primary.
 const SILENT: Duration = Duration::from_secs(10);
 
-/// Plays it, from one seed.
+/// Runs the scenario with one seed.
 pub fn cut_short(seed: u64, cut: Cut) -> CutShort {
     let came = Arc::new(Mutex::new(PowerCutOutcome::default()));
     let tell = Arc::clone(&came);
@@ -136,7 +136,7 @@ pub(super) fn others(world: &World, node: NodeId) -> [NodeId; 2] {
     others.try_into().expect("a cluster of three was formed")
 }
 
-/// Nobody hears a node any more; it has begun a write that nobody else has.
+/// Drops all messages from a node, which has started a write that no other member has.
 pub(super) fn cut_off(world: &Arc<World>, tasks: &SimTasks, node: NodeId) {
     let others = world.nodes().into_iter().filter(|other| *other != node);
     world.network().cut.extend(others.flat_map(|other| [(node, other), (other, node)]));
@@ -144,7 +144,7 @@ pub(super) fn cut_off(world: &Arc<World>, tasks: &SimTasks, node: NodeId) {
     tasks.spawn(async move { round::write(&world, node, &mut Vec::new()).await });
 }
 
-/// Waits until nobody vouches for the old primary.
+/// Waits until no member vouches for the old primary.
 pub(super) async fn may_be_promoted(world: &Arc<World>, candidate: NodeId) -> bool {
     let deadline = Instant::now() + SILENT;
     while Instant::now() < deadline {
@@ -159,7 +159,7 @@ pub(super) async fn may_be_promoted(world: &Arc<World>, candidate: NodeId) -> bo
     false
 }
 
-/// Authority changes, and the power goes.
+/// Changes the leader and cuts the power.
 async fn change(world: &Arc<World>, tasks: &SimTasks, (candidate, victim): (NodeId, NodeId), cut: Cut) {
     if cut.failover == Failover::Operator {
         tasks.spawn(faults::promote(Arc::clone(world), candidate));

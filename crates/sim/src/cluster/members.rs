@@ -1,11 +1,11 @@
-//! Who is a member, and operators who change that, also at the worst moment.
+//! Membership, and operators who change it at any moment.
 //!
 //! ```text
 //!   operator ─► the log says who was let in and who was removed ─► whoever leads brings consensus in step
 //! ```
 //!
-//! Both are what servers do; only the wire between them is not here. An operator who hears nothing asks
-//! again with the same request, until it knows.
+//! This is what servers do, without the peer protocol. An operator who gets no response repeats the same request until
+//! the outcome is known.
 
 use super::{
     client,
@@ -24,12 +24,12 @@ use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use types::{NodeId, RequestId, Timestamp, TokenId};
 
-/// How long whoever keeps the list rests at the most.
+/// The maximum interval between membership reconciliations.
 const TICK: Duration = Duration::from_millis(100);
-/// An operator asks so often before it says that nothing will come of it.
+/// Attempts before an operator gives up.
 const TRIES: u32 = 400;
 
-/// Brings consensus's list in step with the log's, while this member leads.
+/// Syncs the consensus membership with the log's while this member leads.
 pub(crate) async fn keep(node: NodeId, log: ClusterLog, core: Core, recovered_at: Option<u64>) {
     let founds =
         (node == super::server::FOUNDER || recovered_at.is_some()).then(|| new_member(number(node), true));
@@ -52,7 +52,7 @@ fn new_member(number: u64, votes: bool) -> NewMember {
     NewMember { name, peer: format!("m{number}:1"), api: String::new(), votes }
 }
 
-/// Begins an operator's work, which goes on until it is done, whatever befalls the cluster.
+/// Starts an operator's task, which runs to completion despite faults.
 pub(crate) fn work(world: &Arc<World>, work: impl Future<Output = ()> + 'static) {
     let Some(tasks) = SimTasks::here() else { return };
     lock(&world.operators).working += 1;
@@ -63,7 +63,7 @@ pub(crate) fn work(world: &Arc<World>, work: impl Future<Output = ()> + 'static)
     });
 }
 
-/// DurableState a command carried out, by whoever decides, and asks the same again until the answer is final.
+/// Submits a command to the leader, and repeats it until the outcome is final.
 async fn decided(world: &Arc<World>, era: Era, command: Command) -> Option<Answer> {
     let random = SimRandom::new(world.random.u64());
     let mut body = [0; 32];
@@ -74,7 +74,7 @@ async fn decided(world: &Arc<World>, era: Era, command: Command) -> Option<Answe
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
         let Some(leader) = world.decides(era) else { continue };
         let answer = client::ask(world, leader, proposal.clone()).await;
-        // The clocks of the cluster are wrong, and it says so: this one will never run.
+        // The cluster's clocks are wrong and it rejects the request id, so this request will never run.
         let by_time = |code: &str| ["request_expired", "request_ahead"].contains(&code);
         if matches!(&answer, Some(Answer::Refused { code, .. }) if by_time(code)) {
             proposal.request = fresh();
@@ -91,12 +91,12 @@ fn operator() -> Actor {
     Actor::Token(TokenId::from_u128(9))
 }
 
-/// Lets a new machine in, and starts it. Gives its id once the log has given it one.
+/// Admits and starts a new machine. Returns the id that the log assigned.
 pub(crate) async fn admit(world: &Arc<World>, era: Era, votes: bool) -> Option<NodeId> {
     let name = {
         let mut operators = lock(&world.operators);
         operators.named += 1;
-        // Apart from what those are called who began a cluster.
+        // Distinct from the names of the founding members.
         1000 + operators.named
     };
     let token = workload::token(&world.random);
@@ -120,7 +120,7 @@ pub(crate) async fn admit(world: &Arc<World>, era: Era, votes: bool) -> Option<N
     Some(node)
 }
 
-/// Takes a member out of the cluster, for ever, and waits until consensus is rid of it.
+/// Removes a member permanently, and waits until consensus has dropped it.
 async fn remove(world: &Arc<World>, node: NodeId) {
     let (era, led) = (world.era_of(node), world.decides(world.era_of(node)) == Some(node));
     let confirmed = {
@@ -149,7 +149,7 @@ async fn remove(world: &Arc<World>, node: NodeId) {
     }
 }
 
-/// Who votes, as the log and consensus agree; none while they do not, or nobody decides.
+/// The voters, if the log and consensus agree on them and there is a leader.
 pub(crate) fn voters(world: &World, era: Era) -> Option<BTreeSet<NodeId>> {
     let leader = world.decides(era)?;
     let (_, log) = world.running(leader)?;
@@ -161,16 +161,16 @@ pub(crate) fn voters(world: &World, era: Era) -> Option<BTreeSet<NodeId>> {
         member.is_present() && member.votes && recovered.is_none_or(|event| member.admitted.get() > event)
     });
     let declared: BTreeSet<NodeId> = declared.map(|(node, _)| *node).collect();
-    // While some vote in one list only, a majority of either is needed.
+    // While some vote in one list only, a majority of each list is needed.
     (declared == voters && firm == voters).then_some(voters)
 }
 
-/// At most so many members are let in in one round.
+/// The maximum number of members admitted in one round.
 const NAMES: u64 = 8;
 
 pub(crate) fn add(world: &Arc<World>, votes: bool) {
     let operators = lock(&world.operators);
-    // Who is let in now has never heard the one that the old copy is of, and might believe it.
+    // A member admitted now has never seen the original of the old copy, and might accept the copy.
     if operators.old.is_some() || operators.named >= NAMES {
         return;
     }
@@ -181,7 +181,7 @@ pub(crate) fn add(world: &Arc<World>, votes: bool) {
     });
 }
 
-/// An operator removes a member that lives.
+/// An operator removes a running member.
 pub(crate) fn take_away(world: &Arc<World>, node: NodeId) {
     if voters(world, world.era_of(node)).is_none_or(|voters| voters.len() < 2) || !begin_removal(world) {
         return;
@@ -193,7 +193,7 @@ pub(crate) fn take_away(world: &Arc<World>, node: NodeId) {
     });
 }
 
-/// One at a time: of three, two that are taken away and one that is dead leave nobody who could decide it.
+/// One at a time: with three members, two removals and one failure would leave no quorum to decide them.
 fn begin_removal(world: &World) -> bool {
     let mut operators = lock(&world.operators);
     let free = !operators.removing;
@@ -201,8 +201,8 @@ fn begin_removal(world: &World) -> bool {
     free
 }
 
-/// A machine loses its disk. Somebody may start it again under its old id, from an older copy or from
-/// nothing; then an operator does what is right: takes the old member out, and lets the machine in as new.
+/// A machine loses its disk. It may be restarted under its old id, from an older copy or empty. Then an operator
+/// removes the old member and admits the machine as a new one.
 pub(crate) fn lose_disk(world: &Arc<World>, node: NodeId, wait: u64) {
     let era = world.era_of(node);
     let spared = voters(world, era).is_none_or(|voters| voters.len() < 3 || !voters.contains(&node));
@@ -231,16 +231,16 @@ pub(crate) fn lose_disk(world: &Arc<World>, node: NodeId, wait: u64) {
     });
 }
 
-/// The old identity, for a while: nobody who ever heard a later life of it may hear it.
+/// Runs the old identity for a while. Members that have seen a later incarnation must refuse it.
 async fn live_on(world: &Arc<World>, node: NodeId, copy: Option<(SimDisk, Process)>, wait: u64) {
-    // From nothing it is in its first life, of which everybody has heard who has heard any.
+    // An empty disk starts as the first incarnation, which is not newer than any that a peer has seen.
     let before = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
     let mut others = world.nodes_of(world.era_of(node));
     others.retain(|other| *other != node);
     let known = {
         let operators = lock(&world.operators);
         let heard = |by: NodeId| operators.heard.get(&(by, node)).is_some_and(|life| *life > before);
-        // Another operator may be letting somebody in.
+        // Another operator may be admitting a member.
         operators.working == 1 && others.into_iter().all(heard)
     };
     if !known {
@@ -253,7 +253,7 @@ async fn live_on(world: &Arc<World>, node: NodeId, copy: Option<(SimDisk, Proces
         machine.gone = false;
     });
     world.start(node);
-    // Once: a copy that is started again and again counts past the original.
+    // Only once: repeated starts of a copy would count past the original's incarnation.
     world.with_machine(node, |machine| machine.gone = true);
     let Some(life) = world.life(node) else { return };
     lock(&world.operators).old = Some(life.process);
@@ -267,7 +267,7 @@ async fn live_on(world: &Arc<World>, node: NodeId, copy: Option<(SimDisk, Proces
     lock(&world.operators).old = None;
 }
 
-/// Whether a member that was let in has a machine: who let it in may never have heard of its id.
+/// Ensures that each admitted member has a machine: its operator may never have learned its id.
 pub(crate) fn bring_machines(world: &Arc<World>, present: &BTreeSet<NodeId>, era: Era) {
     let known: BTreeSet<NodeId> = world.nodes().into_iter().collect();
     if lock(&world.operators).working > 0 {
@@ -280,7 +280,7 @@ pub(crate) fn bring_machines(world: &Arc<World>, present: &BTreeSet<NodeId>, era
     }
 }
 
-/// Who is a member, as the one that decides knows it.
+/// The members, as the leader knows them.
 pub(crate) fn present(world: &World, era: Era) -> BTreeSet<NodeId> {
     let Some((leader, (_, core))) = world.decides(era).and_then(|leader| Some((leader, world.core(leader)?)))
     else {
@@ -294,7 +294,7 @@ pub(crate) fn present(world: &World, era: Era) -> BTreeSet<NodeId> {
     state.members.iter().filter(|(_, member)| is_one(member)).map(|(node, _)| *node).collect()
 }
 
-/// Somebody lets all members in.
+/// Admits all members.
 pub(crate) async fn form(world: &Arc<World>, patience: Duration) -> bool {
     let begun = Instant::now();
     while world.decides(Era::First).is_none() {

@@ -6,14 +6,14 @@
 //!      clients ask and read all along; every answer and every event read is remembered ──► held to it
 //! ```
 //!
-//! In some, the disk of whoever leads then does not answer for minutes: writes must go on elsewhere meanwhile.
+//! In some rounds the leader's disk then hangs for minutes, and writes must continue on another member.
 //!
-//! Members come and go meanwhile: operators have the log say so, as people do, and whoever leads brings
-//! consensus in step with it, as servers do.
+//! Membership changes meanwhile: operators record the changes in the log, and the leader applies them to consensus, as
+//! in production.
 //!
-//! A round is one seed. Everything runs on one thread: the production log, consensus, sequencer and
-//! state of each member as the tasks of a simulated process, which can be killed, stopped and started
-//! again; the time is tokio's, paused, and moves when nobody has anything to do.
+//! A round is one seed. Everything runs on one thread: the production log, consensus, sequencer and state of each
+//! member as the tasks of a simulated process, which can be killed, stopped and started again; the time is tokio's,
+//! paused, and advances when all tasks are idle.
 
 mod client;
 mod clock;
@@ -42,26 +42,26 @@ use rt::{SimRandom, SimTasks};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use world::World;
 
-/// Something done wrong on purpose, to prove that it would be noticed.
+/// A deliberate bug, to prove that the invariants detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
     /// A sync of the log does nothing, so that what is answered is not durable.
     AckBeforeSync,
     /// A vote is given and not stored.
     VoteNotStored,
-    /// Neither head nor epoch nor term of a proposal is looked at where it is written.
+    /// The head, epoch and term of a proposal are not checked when it is written.
     EpochNotChecked,
     /// Entries that another leader has replaced stay.
     TailKept,
-    /// A leader that was one when it last looked answers reads as the latest.
+    /// A leader serves linearizable reads without confirming that it still leads.
     LeaseTrusted,
     /// A restarted leader goes on in its old term.
     LeaderResumes,
-    /// The clock of the node that sequences is everybody's time.
+    /// The leader's clock alone determines the cluster's time.
     TimeOfOne,
-    /// A leader goes on leading whose disk does not answer.
+    /// A leader with a hanging disk keeps leading.
     LiveWithoutDisk,
-    /// What a leader answered is dated by when that is read.
+    /// A leader's response is dated when it is read.
     AgedWhenRead,
 }
 
@@ -80,10 +80,10 @@ impl Mistake {
     }
 }
 
-/// Which of the troubles of a round befall it, by their numbers; all of them if this does not say.
+/// The numbers of the faults to inject in a round; none means all.
 pub type Only = Option<BTreeSet<u64>>;
 
-/// How a round goes, as far as that is not left to the dice on the way.
+/// The parameters of a round that are fixed at its start.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub members: u8,
@@ -91,27 +91,27 @@ pub(crate) struct Plan {
     pub election: (Duration, Duration),
     pub heartbeat: Duration,
     pub wal: wal::Options,
-    /// How long each write takes on a good day.
+    /// The normal write latency.
     pub lag: Duration,
-    /// How long there is trouble.
+    /// How long faults are injected.
     pub trouble: Duration,
-    /// Which troubles befall it.
+    /// Which faults are injected.
     pub only: Only,
     /// Whether the majority is lost and recovered.
     pub loses: bool,
-    /// About how long it is quiet between two.
+    /// The approximate pause between two faults.
     pub pause_ms: u64,
     /// About how long a client waits between two calls.
     pub pace_ms: u64,
-    /// Whether the disk of whoever sequences in the end does not answer for minutes.
+    /// Whether the last leader's disk hangs for minutes.
     pub stalls: bool,
-    /// Whether many read at once, from anybody, also from who gets no turn.
+    /// Whether many clients read concurrently from any member, including paused ones.
     pub readers: bool,
     pub mistake: Option<Mistake>,
     pub begun: tokio::time::Instant,
 }
 
-/// What came of a round.
+/// The result of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Round {
     /// What happened.
@@ -135,7 +135,7 @@ pub fn cluster_round(seed: u64, mistake: Option<Mistake>, only: &Only) -> Round 
     play(seed, planned, round::whole)
 }
 
-/// Plays what happens in a world that goes as planned.
+/// Runs a scenario in a world with this plan.
 fn play<F>(seed: u64, planned: impl FnOnce(&SimRandom) -> Plan, what: impl FnOnce(Arc<World>) -> F) -> Round
 where
     F: Future<Output = ()> + 'static,
@@ -200,8 +200,8 @@ fn plan(random: &SimRandom) -> Plan {
     }
 }
 
-/// The round of this seed, with as few of its troubles as still break this invariant: the fewest from the
-/// beginning on, and of these, none that it can do without. Says which they are.
+/// Shrinks the faults of this seed to those needed to break the invariant: first to the shortest prefix, then by
+/// dropping single faults. Returns the remaining ones.
 pub fn least(seed: u64, mistake: Option<Mistake>, invariant: &str) -> (Vec<u64>, Round) {
     let run = |only: &BTreeSet<u64>| {
         let round = cluster_round(seed, mistake, &Some(only.clone()));

@@ -1,5 +1,5 @@
-//! The network between members: messages wait, get lost, come twice and overtake each other; a way can
-//! be cut in one direction.
+//! The network between members: messages are delayed, lost, duplicated and reordered; a link can be cut in one
+//! direction.
 
 use super::{faults::in_world, world::World};
 use bytes::Bytes;
@@ -15,21 +15,21 @@ type Answer = Result<Bytes, TransportError>;
 /// How the network is at the moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NetworkConditions {
-    /// Ways that are cut: from, to.
+    /// Cut links: from, to.
     pub cut: BTreeSet<(NodeId, NodeId)>,
-    /// A message takes up to so long.
+    /// The maximum message delay.
     pub delay_ms: u64,
-    /// So many in 100 are lost.
+    /// The percentage of lost messages.
     pub lost: u64,
-    /// So many in 100 come twice.
+    /// The percentage of duplicated messages.
     pub doubled: u64,
 }
 
-/// The door of one member to the others.
+/// The transport of one member.
 pub(crate) struct MemberTransport {
     pub world: Arc<World>,
     pub from: NodeId,
-    /// In which of its lives.
+    /// Its incarnation.
     pub process: Process,
 }
 
@@ -69,7 +69,7 @@ impl Transport for MemberTransport {
     }
 }
 
-/// A small number of a node, for people: of those that were given an id by the log, likely another for each.
+/// A short number for a node in traces. Probably unique among ids that the log assigned.
 pub(crate) fn number(node: NodeId) -> u64 {
     node.as_u128() as u64 % 1000
 }

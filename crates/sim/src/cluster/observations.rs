@@ -1,5 +1,5 @@
-//! What the world outside was told by a cluster: who claimed to decide, every event that any member
-//! gave to a reader, and every call with its answer.
+//! The externally visible history of a cluster: leadership claims, events returned to readers, and calls with their
+//! responses.
 
 use crate::{
     Violation,
@@ -17,20 +17,20 @@ use types::{Epoch, EventId, NodeId, Term};
 pub struct Call {
     /// What was asked.
     pub proposal: Proposal,
-    /// The last event that anyone had been told of when it began.
+    /// The last event known to any client when the call began.
     pub floor: EventId,
     /// The last epoch of a promotion that was known to have succeeded when it began.
     pub epoch: Epoch,
-    /// What was answered; none if nothing was heard.
+    /// The response, if there was one.
     pub answer: Option<Answer>,
 }
 
-/// Who said to have authority.
+/// A claim of leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The node.
     pub node: NodeId,
-    /// In which of its lives.
+    /// Its incarnation.
     pub process: Process,
     /// The term it led.
     pub term: Term,
@@ -41,20 +41,20 @@ pub struct Claim {
 pub struct PromotionRequest {
     /// Which node was to sequence.
     pub node: NodeId,
-    /// What the entry that opens its epoch is to say.
+    /// The reason for the entry that opens its epoch.
     pub why: String,
-    /// What it said; none if nothing was heard, or if it was to be handed the lead.
+    /// The result; none without a response, or for a handover.
     pub result: Option<Promotion>,
 }
 
-/// Everything that was ever told to anyone. See the top of this file.
+/// Everything that clients have observed.
 #[derive(Debug, Default)]
 pub struct Observations {
     /// Every event that any member has shown to a reader, in order.
     pub read: Vec<Record>,
-    /// The last event that was acknowledged or read with the promise to be the latest.
+    /// The last event that was acknowledged or returned by a linearizable read.
     pub floor: EventId,
-    /// Since when each event was known that was the floor.
+    /// When each floor event became known.
     pub known: ages_are_true::Known,
     /// The epoch of the last promotion that succeeded.
     pub promoted: Epoch,
@@ -62,20 +62,20 @@ pub struct Observations {
     pub calls: Vec<Call>,
     /// Who claimed which epoch.
     pub claims: BTreeMap<Epoch, Claim>,
-    /// Who led each term in which somebody could decide, and in which of its lives.
+    /// The leader and its incarnation, for each term that had a working leader.
     pub terms: BTreeMap<Term, (NodeId, Process)>,
     /// A node that an operator had fenced, and in which epoch, once that is durable.
     pub fence: Option<(NodeId, Option<Epoch>)>,
     /// Promotions, in the order in which they were asked for.
     pub promotions: Vec<PromotionRequest>,
-    /// Removals of members that an operator confirmed: of whom, and in which words.
+    /// Confirmed member removals: the reason and the member.
     pub removals: BTreeMap<String, NodeId>,
-    /// Whom the log of a lost cluster was given to.
+    /// The node that recovered the log of a lost cluster.
     pub recovered: Option<NodeId>,
 }
 
 impl Observations {
-    /// Somebody wants this node to sequence. Gives its place, and the words for the entry.
+    /// Records a promotion request for this node. Returns its index and the reason for the entry.
     pub fn wanted(&mut self, node: NodeId) -> (usize, String) {
         let place = self.promotions.len();
         let why = format!("an operator asked, number {place}");
@@ -83,8 +83,8 @@ impl Observations {
         (place, why)
     }
 
-    /// What is still true when the majority is lost and this node goes on with what one of the others had:
-    /// everything up to `kept`; nothing of what came later, also of authority, is certain.
+    /// The observations that remain valid when this node recovers from another member's log: everything up to `kept`.
+    /// Later events and leadership claims are uncertain.
     #[must_use]
     pub fn recovered(&self, node: NodeId, kept: Head) -> Self {
         let forget = |asked: &PromotionRequest| match asked.result {
@@ -93,7 +93,7 @@ impl Observations {
             }
             _ => asked.clone(),
         };
-        // What was answered with something that is lost may have happened or not.
+        // A call whose events were lost has an unknown outcome.
         let calls = self.calls.iter().cloned().map(|call| match call.answer {
             Some(Answer::Executed { event, .. } | Answer::Refused { event: Some(event), .. })
                 if event > kept.event =>
@@ -115,7 +115,7 @@ impl Observations {
         }
     }
 
-    /// A call begins; gives its place.
+    /// Records the start of a call and returns its index.
     pub fn called(&mut self, proposal: Proposal) -> usize {
         let call = Call { proposal, floor: self.floor, epoch: self.promoted, answer: None };
         self.calls.push(call);
@@ -133,7 +133,7 @@ impl Observations {
         self.calls[call].answer = Some(answer);
     }
 
-    /// Everything up to this event is acknowledged, and somebody knows it now.
+    /// Records that a client knows everything up to this event to be acknowledged.
     pub fn knows(&mut self, event: EventId) {
         if event > self.floor {
             self.floor = event;
@@ -141,10 +141,10 @@ impl Observations {
         }
     }
 
-    /// A node says that it may decide.
+    /// Records a node's claim of leadership.
     ///
     /// # Errors
-    /// Another node, or another life of this one, has said so of the same epoch.
+    /// Another node, or another incarnation of this one, has claimed the same epoch.
     pub fn claimed(&mut self, node: NodeId, process: Process, held: Authority) -> Result<(), Violation> {
         let claim = Claim { node, process, term: held.term };
         let known = *self.claims.entry(held.epoch).or_insert(claim);
@@ -159,7 +159,7 @@ impl Observations {
             let what = format!("{node} was fenced in epoch {at} and sequences in {}", held.epoch);
             return Err(Violation::new(one_authority::NAME, what));
         }
-        // One leader in each term; and one that has started anew must be elected anew.
+        // One leader per term; a restarted leader must be elected again.
         let led = *self.terms.entry(held.term).or_insert((node, process));
         if led != (node, process) {
             let what = format!("term {} was led by {led:?}, and now by {:?}", held.term, (node, process));

@@ -1,7 +1,7 @@
 //! The majority is lost for good, and an operator begins a new cluster from what is left.
 //!
-//! What the new one has must be everything that any member that is left knew to be committed, byte for
-//! byte. The old members may all come back: they are another cluster's, and stay apart from it.
+//! The new cluster must have, byte for byte, everything that any surviving member knew to be committed. The old members
+//! may all return, but they belong to another cluster and stay separate.
 
 use super::{
     members::{admit, voters, work},
@@ -21,10 +21,10 @@ use types::NodeId;
 /// The name of the cluster that was recovered.
 pub(crate) const RECOVERED: &str = "sim-recovered";
 
-/// Loses a majority of those that vote, and recovers; says whether it came to that.
+/// Loses a majority of the voters and recovers. Returns whether that happened.
 pub(crate) async fn lose_majority(world: &Arc<World>) -> bool {
     let Some(voters) = voters(world, Era::First).filter(|voters| voters.len() > 1) else { return false };
-    // Others who change the members would never come to an end in a cluster without a majority.
+    // Membership changes in progress would never finish without a majority.
     if lock(&world.operators).working > 0 {
         return false;
     }
@@ -46,7 +46,7 @@ pub(crate) async fn lose_majority(world: &Arc<World>) -> bool {
     }
     tokio::time::sleep(Duration::from_millis(world.random.below(500))).await;
     recover_from(world, &left).await;
-    // What was thought lost comes back: the old cluster may go on, and is another.
+    // The lost members return: the old cluster may continue as a separate one.
     for node in lost.into_iter().chain(left).filter(|_| world.random.percent(60)) {
         world.with_machine(node, |machine| machine.gone = false);
         world.start(node);
@@ -93,7 +93,7 @@ async fn recover_from(world: &Arc<World>, left: &[NodeId]) {
     world.start(node);
 }
 
-/// Recovers; the power may go on the way, and then it is done again.
+/// Recovers, and repeats the recovery if power is lost meanwhile.
 fn recover_now(world: &Arc<World>, disk: &SimDisk, node: NodeId) -> bool {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     if world.random.percent(50) {
@@ -123,7 +123,7 @@ fn fail(world: &World, what: &str, error: &dyn std::error::Error) {
     world.violated(Violation::new("recovery", format!("{what}: {error}")));
 }
 
-/// From here on the world holds the new cluster to what is certain.
+/// From here on the new cluster is checked against the observations that remain certain.
 fn keep(world: &World, (old, node): (NodeId, NodeId), certain: Head, position: &wal::Position) {
     let observed = world.observed(Era::First).recovered(node, certain);
     world.say(|| {

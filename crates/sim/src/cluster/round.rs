@@ -1,5 +1,4 @@
-//! A round from its beginning to the verdict: the cluster is formed, there is trouble, all is made
-//! well, and then it must come to rest, and everything that was ever said must be true.
+//! One round: form the cluster, inject faults, heal them, wait for convergence, and check all observations.
 
 use super::{
     client::{self, client},
@@ -21,19 +20,19 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use types::{EventId, NodeId};
 
-/// A cluster of well members is formed within this.
+/// A healthy cluster forms within this time.
 pub(crate) const FORMED: Duration = Duration::from_secs(20);
-/// Once all is well, a cluster writes and all its members have caught up within this.
+/// After healing, a cluster writes and all its members have caught up within this.
 const RESTS: Duration = Duration::from_secs(60);
-/// So many requests are sent again once the log's time was corrected.
+/// The number of requests resent after a correction of the log's time.
 const ASKED_AGAIN: usize = 40;
-/// How often somebody looks.
+/// The polling interval.
 pub(crate) const LOOK: Duration = Duration::from_millis(25);
 
-/// The invariant that a cluster whose members are all well comes to write again.
+/// The invariant that a healthy cluster eventually accepts writes.
 pub(crate) const LIVENESS: &str = "liveness";
 
-/// The whole round. What is found is kept in the world.
+/// Runs the whole round. Violations are recorded in the world.
 pub(crate) async fn whole(world: Arc<World>) {
     faults::calm(&world);
     world.start(FOUNDER);
@@ -68,7 +67,7 @@ pub(crate) async fn whole(world: Arc<World>) {
     }
 }
 
-/// Whether there is a violation already. Panics are.
+/// Whether there is a violation already. Panics count as violations.
 pub(crate) fn broken(world: &World, tasks: &SimTasks) -> bool {
     world.check_time();
     for (process, text) in tasks.panics() {
@@ -77,7 +76,7 @@ pub(crate) fn broken(world: &World, tasks: &SimTasks) -> bool {
     world.violation().is_some()
 }
 
-/// Waits until somebody writes, and everybody has read it.
+/// Waits until a write succeeds and all members have applied it.
 pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
     let healed = Instant::now();
     let mut written = None;
@@ -93,7 +92,7 @@ pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
         let nodes = world.nodes_of(era);
         world.nodes().into_iter().for_each(|node| world.start(node));
         let Some(leader) = leader(world) else {
-            // The node that may stand by itself has its chance first.
+            // The node that may start an election by itself goes first.
             if world.plan.failover == Failover::Operator
                 && healed.elapsed() > RESTS / 6
                 && promoting.as_mut().is_none_or(is_over)
@@ -109,7 +108,7 @@ pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
             written = write(world, leader, &mut sent).await;
             continue;
         }
-        // Clocks are right: the log's time must come to be as well.
+        // The clocks are correct, so the log's time must be corrected too.
         if is_ahead {
             continue;
         }
@@ -136,7 +135,7 @@ pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
     false
 }
 
-/// Clients who never heard what came of it ask the same again, though the log's time was another when they did first.
+/// Clients resend requests with unknown outcomes, although the log's time has changed since the first attempt.
 async fn ask_again(world: &Arc<World>, leader: NodeId) {
     let calls: Vec<_> = world.observed(world.era()).calls.iter().map(|call| call.proposal.clone()).collect();
     for proposal in calls.iter().rev().step_by(3).take(ASKED_AGAIN) {
@@ -174,8 +173,7 @@ pub(crate) async fn write(
     }
 }
 
-/// Whether nobody changes the members any more, all of them show the same end, and their state and views
-/// have reached it.
+/// Whether membership is stable, all members have the same head, and their state and views have reached it.
 fn all_are_at(world: &World, nodes: &BTreeSet<NodeId>) -> bool {
     if lock(&world.operators).working > 0 || nodes.is_empty() {
         return false;
@@ -193,7 +191,7 @@ fn all_are_at(world: &World, nodes: &BTreeSet<NodeId>) -> bool {
     ends.len() == nodes.len() && ends.iter().all(|head| *head == ends[0] && head.event.get() == read)
 }
 
-/// Everything is held against everything.
+/// Checks all invariants.
 pub(crate) fn check_invariants(world: &Arc<World>) {
     let era = world.era();
     let present = members::present(world, era);

@@ -1,4 +1,4 @@
-//! One life of one process: it opens its log, takes part, serves commands, and is watched.
+//! One incarnation of a server: it opens its log, joins consensus, serves commands, and is observed.
 
 use super::{
     clock::MachineClock,
@@ -21,7 +21,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 use types::{EventId, NodeId};
 
-/// How often whoever sequences looks whether the horizon of requests is due.
+/// How often the leader checks whether to advance the request horizon.
 const FORGETS: Duration = Duration::from_millis(500);
 /// The name of the cluster.
 const CLUSTER: &str = "sim";
@@ -104,7 +104,7 @@ fn begin(
         ..Options::default()
     };
     let line = Arc::new(MemberTransport { world: Arc::clone(world), from: node, process });
-    // The writer may say it from any task; the process ends with the next one.
+    // The writer may report it from any task; the process ends with the next one.
     let world_ = Arc::clone(world);
     let fatal = Box::new(move |error: &rt::DiskError| world_.die(node, process, &error.to_string()));
     let (log, recovered) = ClusterLog::open(door, Path::new(&dir), options, &SimTaskSpawner, line, fatal)
@@ -136,7 +136,7 @@ pub(crate) fn member(node: NodeId) -> Member {
     Member { name: format!("n{}", number(node)), peer: String::new(), api: String::new() }
 }
 
-/// Whoever may decide says so, and is held to it.
+/// Records and checks each claim of leadership.
 async fn watch_authority(world: Arc<World>, node: NodeId, process: Process, log: ClusterLog) {
     let mut authority = log.authority();
     loop {
@@ -153,7 +153,7 @@ async fn watch_authority(world: Arc<World>, node: NodeId, process: Process, log:
     }
 }
 
-/// Moves the horizon of requests, as whoever sequences does.
+/// Advances the request horizon, as a leader does.
 async fn forget(core: Core) {
     while core.is_open() {
         tokio::time::sleep(FORGETS).await;

@@ -17,20 +17,20 @@ use std::{
 use tokio::time::Instant;
 use types::{EventId, NodeId};
 
-/// What came of it.
+/// The result of the scenario.
 #[derive(Clone, Debug)]
 pub struct SlowEpoch {
-    /// With the verdict on everything that was said.
+    /// The round, with the result of the invariant checks.
     pub round: Round,
-    /// Whether it was slow: the dice may have let it be committed before.
+    /// Whether the commit was slow; by chance it may have been in time.
     pub happened: bool,
-    /// So many epochs the promotion opened.
+    /// The number of epochs that the promotion opened.
     pub opened: usize,
-    /// Whether the node that led for nothing could lead again.
+    /// Whether the node could lead again after its failed term.
     pub leads_again: bool,
 }
 
-/// Plays it, from one seed. With `lost`, nobody ever hears of the entry, and another leads meanwhile.
+/// Runs the scenario with one seed. With `lost`, the entry reaches no other member, and another one leads meanwhile.
 pub fn slow_epoch(seed: u64, lost: bool) -> SlowEpoch {
     let came = Arc::new(Mutex::new((false, 0, false)));
     let tell = Arc::clone(&came);
@@ -60,7 +60,7 @@ async fn whole(world: Arc<World>, lost: bool, came: Arc<Mutex<(bool, usize, bool
     while Instant::now() < deadline && !leads() {
         tokio::time::sleep(Duration::from_micros(200)).await;
     }
-    // From the very moment on at which it leads nobody acknowledges anything.
+    // No member acknowledges anything from the moment it leads.
     world.network().cut.insert((voter, candidate));
     if lost {
         world.network().cut.insert((candidate, voter));

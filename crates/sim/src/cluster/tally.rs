@@ -1,4 +1,4 @@
-//! What happened in a round, so that everyone can see that it was worth running.
+//! Counters of a round, which show what it covered.
 
 macro_rules! tally {
     ($($(#[$about:meta])* $name:ident,)*) => {
@@ -36,7 +36,7 @@ macro_rules! tally {
 pub(crate) use tally;
 
 tally! {
-    /// Times that something befell the cluster.
+    /// Injected faults.
     troubles,
     kills,
     power_losses,
@@ -49,7 +49,7 @@ tally! {
     tails_cut,
     cuts_one_way,
     cuts_off,
-    /// Times that messages became slow, lost and doubled.
+    /// Times that messages became slow, lost and duplicated.
     storms,
     pauses,
     clock_jumps,
@@ -88,7 +88,7 @@ tally! {
     messages,
     lost,
     doubled,
-    /// Times that a node came to decide.
+    /// Times that a node became leader.
     authorities,
     answered,
     unavailable,

@@ -1,5 +1,4 @@
-//! Everything outside of the simulated processes: machines with their disks, the network between them,
-//! and somebody who remembers all that was said.
+//! Everything outside the simulated processes: machines, their disks, the network, and the recorded observations.
 
 use super::{
     Mistake, Plan, Tally,
@@ -34,7 +33,7 @@ use types::{DurationMs, NodeId, Timestamp};
 
 /// The time at which every clock begins.
 pub(crate) const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
-/// The story of a round is kept up to so many lines.
+/// The maximum lines in the narrative of a round.
 const STORY: usize = 400;
 
 /// A machine: what survives the processes that run on it.
@@ -43,11 +42,11 @@ pub(crate) struct Machine {
     pub clock: Arc<MachineClock>,
     pub life: Option<Life>,
     pub cluster: Membership,
-    /// What is started on it with an empty disk founds the cluster.
+    /// Whether a process started here with an empty disk founds the cluster.
     pub founds: bool,
     /// Nothing is ever started on it again.
     pub gone: bool,
-    /// A copy of its disk while nothing ran on it, and which was its last life then.
+    /// A copy of its disk taken while it was down, and its last incarnation then.
     pub copy: Option<(SimDisk, Process)>,
 }
 
@@ -94,16 +93,16 @@ pub(crate) struct World {
     tally: Mutex<Tally>,
 }
 
-/// What those who change the members must agree on.
+/// Shared state of the operators who change membership.
 #[derive(Debug, Default)]
 pub(crate) struct Operators {
     /// How many are at work.
     pub working: u64,
-    /// Somebody is taking a member away.
+    /// A member is being removed.
     pub removing: bool,
-    /// A process that runs from an older copy, and must not be heard.
+    /// A process that runs from an older copy, and must be refused.
     pub old: Option<Process>,
-    /// The last life of a node that another has heard: by, of.
+    /// The last incarnation that one node has seen of another, by observer and observed node.
     pub heard: BTreeMap<(NodeId, NodeId), Process>,
     /// How many members were named so far.
     pub named: u64,
@@ -158,7 +157,8 @@ impl World {
         START.plus(DurationMs::from_ms(self.plan.begun.elapsed().as_millis() as u64))
     }
 
-    /// Notes how far the clocks of those are ahead who vote, as any member knows it; gives how far they ever were.
+    /// Records how far the voters' clocks are ahead, for each member's view of the voters. Returns the largest lead so
+    /// far.
     pub(crate) fn look_at_clocks(&self) -> i64 {
         let furthest = |node: &NodeId| self.with_machine(*node, |machine| machine.clock.furthest());
         for (_, log) in self.nodes().into_iter().filter_map(|node| self.running(node)) {
@@ -170,7 +170,7 @@ impl World {
         self.ahead.load(Ordering::SeqCst)
     }
 
-    /// Holds the time of every node that sequences against the clocks.
+    /// Checks the time of every leader against the clocks.
     pub(crate) fn check_time(&self) {
         let ahead = self.look_at_clocks();
         for (node, core) in self.nodes().into_iter().filter_map(|node| Some((node, self.core(node)?.1))) {
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    /// A member gave these to a reader: see [`Told::saw`].
+    /// A member gave these to a reader: see [`Observations::saw`].
     pub(crate) fn saw(&self, node: NodeId, records: &[Record]) -> Result<(), Violation> {
         let mut observed = self.observed_by(node);
         let known = observed.read.len();
@@ -203,7 +203,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether the next trouble befalls this round.
+    /// Whether the next fault is injected in this round.
     pub(crate) fn is_due(&self) -> bool {
         let number = self.troubles.fetch_add(1, Ordering::SeqCst);
         self.count(|tally| tally.troubles += 1);
@@ -228,7 +228,7 @@ impl World {
         self.with_machine(node, |machine| machine.cluster.era).unwrap_or_default()
     }
 
-    /// Who was ever let in to this cluster and has a machine.
+    /// All nodes ever admitted to this cluster that have a machine.
     pub(crate) fn nodes_of(&self, era: Era) -> Vec<NodeId> {
         self.nodes().into_iter().filter(|node| self.era_of(*node) == era).collect()
     }
@@ -241,7 +241,7 @@ impl World {
         self.nodes_of(era).into_iter().find(decides)
     }
 
-    /// A message was answered: who runs from an older copy must not be heard.
+    /// Records a response, and checks that a process running from an older copy was refused.
     pub(crate) fn heard(
         &self,
         (from, sender): (NodeId, Process),
@@ -269,7 +269,7 @@ impl World {
         lock(&self.machines).keys().copied().collect()
     }
 
-    /// One of them, by dice.
+    /// A random node.
     pub(crate) fn any_node(&self) -> NodeId {
         let nodes = self.nodes();
         nodes[self.random.below(nodes.len() as u64) as usize]
@@ -279,12 +279,12 @@ impl World {
         self.plan.mistake
     }
 
-    /// What the world was told by this cluster.
+    /// The observations of this cluster.
     pub(crate) fn observed(&self, era: Era) -> MutexGuard<'_, Observations> {
         lock(&self.observed[era as usize])
     }
 
-    /// What the world was told by the cluster of this node.
+    /// The observations of this node's cluster.
     pub(crate) fn observed_by(&self, node: NodeId) -> MutexGuard<'_, Observations> {
         self.observed(self.era_of(node))
     }
@@ -400,7 +400,7 @@ impl World {
         if let Some(tasks) = SimTasks::here() {
             tasks.kill(life.process);
         }
-        // A copy of one that was alone is a cluster of its own, which nobody could refuse.
+        // A copy of a single member is a cluster of its own, with no peer to refuse it.
         let had_others = life.running.as_ref().is_some_and(|run| run.log.status().voters.len() > 1);
         let (process, copied) = (life.process, self.random.percent(50) && had_others);
         drop(life);
@@ -425,13 +425,13 @@ impl World {
             if world.life(node).is_some_and(|life| life.process == process) {
                 world.crash(node, Power::On);
             }
-            // Whoever watches over it starts it again.
+            // Its supervisor restarts it.
             tokio::time::sleep(Duration::from_millis(50 + world.random.below(500))).await;
             world.start(node);
         });
     }
 
-    /// After how many milliseconds a message, and its double if it has one, arrive; `None` if none does.
+    /// After how many milliseconds a message, and its duplicate if it has one, arrive; `None` if none does.
     pub(crate) fn delays(&self, from: NodeId, to: NodeId) -> Option<Vec<u64>> {
         let network = lock(&self.network);
         if network.cut.contains(&(from, to)) || self.random.percent(network.lost) {
@@ -441,7 +441,7 @@ impl World {
         Some((0..copies).map(|_| self.random.below(network.delay_ms + 1)).collect())
     }
 
-    /// A message that does not arrive: the sender is told, or hears nothing.
+    /// A lost message: the sender gets an error or no response.
     pub(crate) async fn silence(
         &self,
         sender: oneshot::Sender<Result<Bytes, TransportError>>,

@@ -8,8 +8,8 @@ use types::{Epoch, EventId};
 /// The invariant's name.
 pub const NAME: &str = "acked_is_durable";
 
-/// Holds the recovered head, the newest snapshot, and the state folded from the log against every
-/// answer that was given.
+/// Checks the recovered head, the newest snapshot, and the state folded from the log against every answer that was
+/// given.
 pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), Violation> {
     if state.head < history.acked {
         let what = format!("event {} was acknowledged, and the log ends at {}", history.acked, state.head);
@@ -19,13 +19,13 @@ pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), 
         let what = format!("a snapshot at {} was saved, and the newest is at {snapshot}", history.snapshot);
         return Err(Violation::new(NAME, what));
     }
-    // The asker sends it again: the log must give the same answer, as one given before.
+    // The client resends it: the log must replay the same response.
     let again = history.answered.iter().rev().take(20);
     for answered in again {
         let mut sequencer = Sequencer::new(state.clone(), Epoch::new(1));
         let decided = sequencer.decide(std::slice::from_ref(&answered.proposal), state.at, || 0);
         let is_same = match (&decided.answers[0], answered.proposal.request) {
-            // Whoever asks too late learns nothing, and nothing is done again.
+            // A request that is resent too late is refused and does not run again.
             (Answer::Refused { code, event: None, .. }, Some((request, _)))
                 if state.requests.may_have_forgotten(request) =>
             {
@@ -41,10 +41,10 @@ pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), 
     Ok(())
 }
 
-/// Everything that anyone was told of is still read once all is well.
+/// Checks that every observed event is still readable after healing.
 ///
 /// # Errors
-/// It is not.
+/// An event is missing.
 pub fn check_cluster(observed: &Observations) -> Result<(), Violation> {
     if (observed.read.len() as u64) < observed.floor.get() {
         let what = format!("event {} was acknowledged, and {} are read", observed.floor, observed.read.len());

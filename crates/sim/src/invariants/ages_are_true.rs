@@ -1,5 +1,4 @@
-//! `ages_are_true`: whoever reads something that is said to be so old finds everything in it that was known to be
-//! acknowledged so long ago.
+//! `ages_are_true`: a read that states an age includes everything known to be acknowledged that long ago.
 
 use crate::Violation;
 use tokio::time::Instant;
@@ -11,12 +10,12 @@ pub const NAME: &str = "ages_are_true";
 /// Since when an event is known to be acknowledged; in the order of time.
 pub type Known = Vec<(Instant, EventId)>;
 
-/// Holds a read that reflects `event` against what was known before `since`.
+/// Checks a read that reflects `event` against what was known before `since`.
 ///
 /// # Errors
-/// Something was, and is not there.
+/// An acknowledged event is missing from the read.
 pub fn check(known: &Known, event: EventId, since: Instant) -> Result<(), Violation> {
-    // What was acknowledged at the very moment may have come after the question.
+    // An event acknowledged at the same instant may have come after the read.
     let before = known.partition_point(|(at, _)| *at < since);
     let Some((at, newest)) = before.checked_sub(1).map(|last| known[last]) else { return Ok(()) };
     if event >= newest {

@@ -6,7 +6,7 @@ use log::Record;
 /// The invariant's name.
 pub const NAME: &str = "append_only";
 
-/// Holds everything that is read now against everything that was ever read.
+/// Checks everything that is read now against everything that was ever read.
 pub fn check(history: &History, now: &[Record]) -> Result<(), Violation> {
     for (known, found) in history.read.iter().zip(now) {
         if known != found {

@@ -1,6 +1,6 @@
-//! `linearizable`: every request that was executed has one place in the order, after everything that
-//! anyone knew of when it was sent and no later than its answer; what was answered as not executed has
-//! none; and a read that promises the latest gives nothing older than what was known.
+//! `linearizable`: every executed request has one position in the order, after all events known when it was sent and no
+//! later than its response. A request answered as not executed has none. A linearizable read returns nothing older than
+//! what was known.
 //!
 //! The log is one register whose value is its head, and an append is a compare-and-set on it. So it is
 //! enough that each call's event is later than the [`Call::floor`](crate::cluster::Call) it began with.
@@ -14,10 +14,10 @@ use types::RequestId;
 /// The invariant's name.
 pub const NAME: &str = "linearizable";
 
-/// Holds every call against the log.
+/// Checks every call against the log.
 ///
 /// # Errors
-/// What does not hold.
+/// The violation.
 pub fn check(observed: &Observations) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
     let places = request_runs_once::places(&observed.read)?;

@@ -1,11 +1,10 @@
 //! The named invariants that hold in every round, one file each.
 //!
-//! Of those of the design that concern the log, two are held here only as far as the log goes.
-//! `no_confirmation_no_act`: the tokens are given and used up by the server's HTTP, behind TLS and a journal
-//! that is written on a thread of its own, and none of these run in a simulation; the rounds begin where a
-//! confirmed act is handed to the log. `generation_never_falls`: no agent or edge runs here; that a plan is
-//! named by log, epoch and event, and that these never fall on one log, is `one_authority` and
-//! `append_only`; what agents do with it is tested where they are.
+//! Two invariants are checked here only as far as the log is concerned. `no_confirmation_no_act`: tokens are issued and
+//! consumed by the server's HTTP layer and its journal thread, which the simulation does not run; rounds start where a
+//! confirmed act reaches the log. `generation_never_falls`: no agent or edge runs here. `one_authority` and
+//! `append_only` show that a plan's epoch and event never decrease within one log; the agents' part is tested with the
+//! agents.
 
 pub mod acked_is_durable;
 pub mod ages_are_true;

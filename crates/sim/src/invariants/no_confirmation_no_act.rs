@@ -1,8 +1,7 @@
 //! `no_confirmation_no_act`: a guarded act is in the log only with its own, fresh, single-use confirmation.
 //!
-//! The tokens are the server's, and are tested there. Here it is held that consensus keeps to what was
-//! confirmed, whatever befalls it: authority moves by an operator's word only to the node that the operator
-//! named, once for each word; and nobody is a member no more without one.
+//! Tokens are tested in the server. This checks that consensus follows the confirmations under any fault: a promotion
+//! moves authority only to the named node, at most once, and no member is removed without a confirmation.
 
 use super::one_authority::Entry;
 use crate::{
@@ -16,19 +15,19 @@ use types::NodeId;
 
 /// The invariant's name.
 pub const NAME: &str = "no_confirmation_no_act";
-/// What the epoch says that a recovery opens.
+/// The reason of an epoch opened by a recovery.
 pub const RECOVERED: &str = "an operator has recovered it";
-/// What the epoch says that follows one of a member that was removed.
+/// The reason of an epoch that follows the removal of the leader.
 const REMOVED: &str = "the one before was removed";
-/// What it says of a node that stands by itself.
+/// The reason of an epoch opened by an automatic election.
 const ELECTED: &str = "elected";
-/// What it says of one that an operator's word had elected, and that has lost the word.
+/// The reason of an epoch whose leader was promoted but has lost the operator's reason.
 const WORD_LOST: &str = "elected on an operator's word, and cut short before its epoch was open";
 
-/// Holds the epochs of the committed entries, and the removals, against what was confirmed.
+/// Checks the epochs of the committed entries, and the removals, against what was confirmed.
 ///
 /// # Errors
-/// What does not hold.
+/// The violation.
 pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
     let removed = removals(observed)?;
@@ -42,8 +41,7 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
             return broken(format!("{} was named in {:?}, and {entry:?}", asked.node, asked.why));
         }
         let Some(before) = before else { continue };
-        // One that was elected by an operator's word and ended before its epoch was written stands again by
-        // itself, and has forgotten the word.
+        // A promoted node that died before its epoch was written campaigns again by itself, without the reason.
         let by_word = asked.or_else(|| {
             let is_it =
                 |place: &usize, asked: &PromotionRequest| is_open(asked, node) && !used.contains(place);
@@ -65,13 +63,13 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
     Ok(())
 }
 
-/// Whether this may have made the node stand, whatever was heard of it.
+/// Whether this request may have started the node's election, whatever its response was.
 fn is_open(asked: &PromotionRequest, node: NodeId) -> bool {
     let over = matches!(asked.result, Some(Promotion::Denied(_) | Promotion::NotWon));
     asked.node == node && !over
 }
 
-/// Who was removed; each by a word of its own, unless it was a member of a cluster that was lost.
+/// Checks that each removal has its own confirmation, except for members of a lost cluster.
 fn removals(observed: &Observations) -> Result<BTreeSet<NodeId>, Violation> {
     let mut removed = BTreeSet::new();
     for record in &observed.read {

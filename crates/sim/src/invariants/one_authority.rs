@@ -45,10 +45,10 @@ impl Entry {
     }
 }
 
-/// Holds the committed entries of a member, from the first on, against every claim that was made.
+/// Checks the committed entries of a member, from the first on, against every claim that was made.
 ///
 /// # Errors
-/// What does not hold.
+/// The violation.
 pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
     let mut epoch = Epoch::ZERO;

@@ -1,6 +1,6 @@
-//! `promotion_is_atomic`: after any crash the authority is wholly old or wholly new: what was told as
-//! succeeded is in the log, and what was told as denied or not won is not. That authority moves by nothing
-//! else is [`super::no_confirmation_no_act`].
+//! `promotion_is_atomic`: after any crash the authority is wholly old or wholly new: a promotion reported as succeeded
+//! is in the log, and one reported as denied or lost is not. [`super::no_confirmation_no_act`] checks that nothing else
+//! moves authority.
 
 use super::one_authority::Entry;
 use crate::{Violation, cluster::Observations};
@@ -9,10 +9,10 @@ use log::cluster::Promotion;
 /// The invariant's name.
 pub const NAME: &str = "promotion_is_atomic";
 
-/// Holds the epochs of the committed entries against the promotions that were asked for.
+/// Checks the epochs of the committed entries against the promotions that were asked for.
 ///
 /// # Errors
-/// What does not hold.
+/// The violation.
 pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
     for asked in &observed.promotions {

@@ -10,7 +10,7 @@ use types::{EventId, RequestId};
 /// The invariant's name.
 pub const NAME: &str = "request_runs_once";
 
-/// Where each request stands: its first and its last event.
+/// The position of each request: its first and last event.
 pub type Places = BTreeMap<RequestId, (EventId, EventId)>;
 
 /// The place of each request.
@@ -33,10 +33,10 @@ pub fn places(read: &[Record]) -> Result<Places, Violation> {
     Ok(places)
 }
 
-/// Holds the log and all answers against each other.
+/// Checks the log and all answers against each other.
 ///
 /// # Errors
-/// What does not hold.
+/// The violation.
 pub fn check(read: &[Record], calls: &[Call]) -> Result<(), Violation> {
     places(read)?;
     let mut answers: BTreeMap<RequestId, (EventId, bool)> = BTreeMap::new();

@@ -1,8 +1,8 @@
 //! `time_is_of_a_majority`: the time of the log, and that by which the node that sequences judges what is due, is never
 //! ahead of what the clocks of a majority have reached.
 //!
-//! How far a majority was ever ahead is what the middle one of its clocks was: once the log has a time, it goes on from
-//! there.
+//! The lead of a majority is that of its median clock. The largest lead so far counts, because the log's time continues
+//! from it.
 
 use crate::Violation;
 use types::{DurationMs, Timestamp, limits};
@@ -10,13 +10,13 @@ use types::{DurationMs, Timestamp, limits};
 /// The invariant's name.
 pub const NAME: &str = "time_is_of_a_majority";
 
-/// How far a majority of these clocks was ahead, if each was so far: in milliseconds.
+/// The lead of a majority of clocks with these leads, in milliseconds.
 pub fn of_majority(mut clocks: Vec<i64>) -> Option<i64> {
     clocks.sort_unstable_by_key(|ahead| std::cmp::Reverse(*ahead));
     clocks.get(clocks.len() / 2).copied()
 }
 
-/// Holds a time that was told at `now`, the true time, against how far a majority was ever ahead.
+/// Checks a time observed at `now`, the true time, against how far a majority was ever ahead.
 ///
 /// # Errors
 /// It is further ahead than that by more than [`limits::CLOCK_OFF`].

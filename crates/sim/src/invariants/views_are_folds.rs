@@ -7,7 +7,7 @@ use log::Record;
 /// The invariant's name.
 pub const NAME: &str = "views_are_folds";
 
-/// Holds a member's state and views, which reflect all of these events, against a new fold.
+/// Checks a member's state and views, which reflect all of these events, against a new fold.
 ///
 /// # Errors
 /// What differs.

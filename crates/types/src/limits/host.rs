@@ -2,23 +2,22 @@
 
 use crate::{ByteSize, DurationMs};
 
-/// Processes and threads in one instance, unless the manifest says otherwise.
+/// The default limit of processes and threads in one instance.
 pub const INSTANCE_PIDS: u32 = 1024;
-/// The most that a manifest may ask for of them: what Linux can count on 64 bits.
+/// The highest such limit in a manifest: the maximum of 64-bit Linux.
 pub const PIDS_MAX: u32 = 4_194_304;
-/// `/dev/shm` of an instance at the least, unless the manifest says otherwise; as Docker has it. PostgreSQL needs more
-/// for queries with several workers, so it is half of the memory cap where that is more: what lies there counts towards it.
+/// The minimum default size of `/dev/shm`, as in Docker. PostgreSQL needs more for parallel queries, so the default is
+/// half of the memory cap if that is larger. Its contents count towards the cap.
 pub const SHM: ByteSize = ByteSize::from_mib(64);
-/// Files that a process of an instance may have open, and up to which it may raise that by itself, unless the manifest
-/// says otherwise: what systemd gives to services.
+/// The default soft and hard limits of open files for a process of an instance, as for systemd services.
 pub const OPEN_FILES: (u64, u64) = (1024, 524_288);
-/// The most that a manifest may ask for of them: `fs.nr_open` of Linux.
+/// The highest such limit in a manifest: `fs.nr_open` of Linux.
 pub const OPEN_FILES_MAX: u64 = 1_048_576;
-/// Environments that one lets in by name.
+/// Environments that one environment can grant access to.
 pub const ALLOWED_ENVS: usize = 64;
 /// How long new instances must stay healthy before a deploy relies on them, unless the manifest says otherwise.
 pub const DEPLOY_STABLE: DurationMs = DurationMs::from_secs(10);
-/// How long after a deploy has succeeded its result tells of instances that crash.
+/// How long after a successful deploy its result reports crashing instances.
 pub const DEPLOY_WATCHED: DurationMs = DurationMs::from_secs(600);
 /// A crashed instance counts as healthy again when it has been ready for twice as long as before the crash,
 /// or for this long.
@@ -30,26 +29,26 @@ pub const DEPLOY_DEADLINE: DurationMs = DurationMs::from_secs(300);
 pub const DEPLOY_ATTEMPTS: u32 = 3;
 /// How long a stopping instance has between SIGTERM and SIGKILL.
 pub const STOP_GRACE: DurationMs = DurationMs::from_secs(10);
-/// How long after its start the first process of an instance is watched for leaving others behind.
+/// How long after its start an instance is watched for daemonizing.
 pub const BACKGROUND_WATCH: DurationMs = DurationMs::from_secs(30);
-/// Files looked at for what an instance has written over its image.
+/// Files scanned to measure an instance's writable layer.
 pub const SCRATCH_FILES: usize = 10_000;
 /// Less written data than this is not reported.
 pub const SCRATCH_DATA: ByteSize = ByteSize::from_bytes(16 << 10);
-/// Between two looks at what instances have written.
+/// The interval at which writable layers are measured.
 pub const SCRATCH_LOOK: DurationMs = DurationMs::from_secs(60);
-/// What an agent says of one running instance, in lines.
+/// Lines of notes that an agent reports for one running instance.
 pub const INSTANCE_NOTES: usize = 4;
 /// Such lines in the status of an environment.
 pub const STATUS_NOTES: usize = 16;
 /// Instances of one node with such lines.
 pub const NOTED_INSTANCES: usize = 1024;
-/// Processes of apps whose last stop an agent remembers if it was not in order.
+/// Processes for which an agent remembers an unclean last stop.
 pub const BAD_STOPS: usize = 1024;
 /// How long a draining instance waits for edges that do not answer before it stops all the same.
 pub const DRAIN_WAIT: DurationMs = DurationMs::from_secs(60);
-/// How long connections that are open to a draining instance may stay before it is asked to stop, unless its stop grace
-/// is longer: then that long. After it, it has its stop grace to end them well.
+/// How long open connections may delay the stop signal of a draining instance, or its stop grace if that is longer. The
+/// stop grace then starts again.
 pub const DRAIN_OPEN: DurationMs = DurationMs::from_secs(15);
 /// The first wait before a crashed instance is started again; doubles each time.
 pub const RESTART_BACKOFF_MIN: DurationMs = DurationMs::from_ms(250);
@@ -58,12 +57,12 @@ pub const RESTART_BACKOFF_MAX: DurationMs = DurationMs::from_secs(60);
 /// An instance that ran this long starts again with the first wait.
 pub const RESTART_BACKOFF_RESET: DurationMs = DurationMs::from_secs(60);
 
-/// Steps that one look of a planner returns at most.
+/// The maximum steps that one planner pass returns.
 pub const PLAN_STEPS: usize = 64;
 
-/// How often a server that lacks a master key looks for it while it is asked how it is.
+/// How often a server without a master key checks for it during health checks.
 pub const MASTER_KEY_LOOK: DurationMs = DurationMs::from_secs(1);
-/// How long members are asked whether they have a master key that everything is sealed under from now on.
+/// How long members are polled for the new master key.
 pub const MASTER_KEY_ASKED: DurationMs = DurationMs::from_secs(5);
 
 /// How often a node renews its lease.
@@ -76,9 +75,9 @@ pub const LEASE_OFFLINE: DurationMs = DurationMs::from_secs(30);
 pub const LEASE_ANSWER: DurationMs = DurationMs::from_secs(5);
 /// Leases in a row that a server may refuse before a node asks another one.
 pub const LEASE_REFUSALS: u32 = 3;
-/// How long a node that went over to another server leaves its own alone: half of it at least, and all at most.
+/// How long a node that failed over waits before checking its first server: between half of this and all of it.
 pub const NODE_HOME: DurationMs = DurationMs::from_secs(20);
-/// How long it then waits for that one to say that it is ready.
+/// The timeout of that readiness check.
 pub const NODE_HOME_LOOK: DurationMs = DurationMs::from_secs(1);
 
 /// Layers of an image.
@@ -99,7 +98,7 @@ pub const IMAGE_PATH: usize = 4096;
 pub const IMAGE_HEADER: usize = 1 << 20;
 /// How long a registry may take to accept a connection.
 pub const IMAGE_CONNECT: DurationMs = DurationMs::from_secs(10);
-/// How long a registry may say nothing in the middle of an answer.
+/// The read timeout of a registry response.
 pub const IMAGE_STALL: DurationMs = DurationMs::from_secs(30);
 /// Images a host fetches at once; the others wait their turn. A slow registry holds up its own images only
 /// until there are this many.
@@ -108,46 +107,45 @@ pub const IMAGE_PULLS: usize = 8;
 pub const IMAGE_DOWNLOADS: usize = 3;
 /// Releases of an environment whose images its nodes keep, the one that serves among them.
 pub const IMAGES_KEPT: usize = 4;
-/// Images that a host tells its control plane of.
+/// Images that a host reports to the control plane.
 pub const IMAGES_SHOWN: usize = 200;
-/// Between two times that a host tells of its images though nothing has changed: a server may be new.
+/// The interval at which a host repeats an unchanged image report, in case the server is new.
 pub const IMAGES_TOLD: DurationMs = DurationMs::from_secs(60);
-/// After a pull, when its layers are made durable: what starts from them comes first.
+/// The delay between a pull and the sync of its layers, so that instances start first.
 pub const IMAGE_SETTLED: DurationMs = DurationMs::from_secs(3);
-/// Between two times that a host looks for images that it needs no more, while it has space.
+/// The interval of image cleanup while a host has enough space.
 pub const IMAGES_CLEANED: DurationMs = DurationMs::from_secs(600);
 /// How long an image stays on a host that has no instance of it and may not have to roll back to it.
 pub const IMAGE_UNUSED: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// How long a pull waits for its server to tell the login; then the one that was used last has to do.
+/// How long a pull waits for the server to send the login before it uses the previous one.
 pub const AGENT_LOGIN: DurationMs = DurationMs::from_secs(5);
-/// How long an image that a registry has shown is taken to be there.
+/// How long an image is assumed to exist after a registry confirmed it.
 pub const IMAGE_SEEN: DurationMs = DurationMs::from_secs(600);
 /// How often in a row a download may break without a new byte before it fails.
 pub const IMAGE_BREAKS: u32 = 5;
 /// The pause after the first of them; it doubles with each.
 pub const IMAGE_BREAK_PAUSE: DurationMs = DurationMs::from_ms(250);
-/// Text of an instance that its host keeps at least: the newest that it printed.
+/// The minimum of an instance's newest output that its host keeps.
 pub const INSTANCE_LOG: ByteSize = ByteSize::from_mib(10);
 /// Instances an agent starts at once; the others wait their turn.
 pub const AGENT_STARTS: usize = 4;
 /// One call of the container runtime or of a network tool by an agent.
 pub const AGENT_TOOL: DurationMs = DurationMs::from_secs(30);
-/// Between two probes of an instance that has not answered yet.
+/// The probe interval of an instance that has not responded yet.
 pub const PROBE_FIRST: DurationMs = DurationMs::from_ms(50);
-/// The shortest time between two looks at whether a fresh instance listens. It grows with the time that it takes.
+/// The minimum interval for checking whether a new instance listens. It grows with the startup time.
 pub const PROBE_LOOK: DurationMs = DurationMs::from_ms(5);
-/// Between two looks at whether an instance without a probe still listens.
+/// The interval for checking that an instance without a probe still listens.
 pub const PROBE_LISTENS: DurationMs = DurationMs::from_secs(1);
-/// Between two `exec` probes of an instance that has not answered yet: each costs some 30 ms of processor time.
+/// The interval of `exec` probes of an instance that has not answered yet: each costs some 30 ms of processor time.
 pub const PROBE_EXEC_FIRST: DurationMs = DurationMs::from_ms(500);
 /// `exec` probes that an agent runs at once; the others wait their turn.
 pub const PROBE_EXECS: usize = 8;
 /// How long the runtime may take around an `exec` probe, besides the probe's own bound.
 pub const PROBE_EXEC_START: DurationMs = DurationMs::from_secs(5);
-/// Requests for sockets in the networks of instances that wait.
+/// Queued requests for sockets in the network namespaces of instances.
 pub const PROBE_SOCKETS: usize = 256;
-/// How long an agent goes on reading the answer to a probe that it has judged already, so that the app sees no broken
-/// connection.
+/// How long an agent drains a probe response after evaluating it, so that the app sees no broken connection.
 pub const PROBE_REST: DurationMs = DurationMs::from_secs(1);
 /// After this long an agent reports why an instance is not ready yet; then after twice as long, and so on.
 pub const PROBE_LATE: DurationMs = DurationMs::from_secs(2);
@@ -157,19 +155,19 @@ pub const PROBE_FAILURES: u32 = 3;
 pub const PROBE_HEAD: usize = 8 << 10;
 /// How long a relay waits for an app to take a connection.
 pub const RELAY_CONNECT: DurationMs = DurationMs::from_secs(5);
-/// What a relay keeps of a connection in each direction.
+/// The relay's buffer per connection and direction.
 pub const RELAY_BUFFER: usize = 16 << 10;
 /// Connections that wait to be taken by a relay, for each port.
 pub const RELAY_BACKLOG: i32 = 1024;
-/// After this long the relay of the release before takes no new connections.
+/// After this long the previous version's relay accepts no new connections.
 pub const RELAY_HANDOVER: DurationMs = DurationMs::from_secs(60);
 /// How long a resolver waits for one nameserver of its host. Clients wait 5 s for all of it.
 pub const RESOLVER_UPSTREAM: DurationMs = DurationMs::from_secs(1);
-/// Nameservers of a host that are asked, as by the C library; and how often one is that is alone.
+/// Host nameservers that are queried, as in the C library; also the attempts if there is only one.
 pub const RESOLVER_UPSTREAMS: usize = 3;
-/// Questions of all instances of a host that its resolver works on at once.
+/// Concurrent queries of all instances at a host's resolver.
 pub const RESOLVER_QUESTIONS: usize = 2048;
-/// Such questions of one instance.
+/// Concurrent queries of one instance.
 pub const RESOLVER_QUESTIONS_OF_ONE: usize = 256;
 /// Connections that wait to be taken by a resolver.
 pub const RESOLVER_BACKLOG: i32 = 128;
@@ -179,9 +177,9 @@ pub const RESOLVER_IDLE: DurationMs = DurationMs::from_secs(10);
 pub const LINK_RETRY_MIN: DurationMs = DurationMs::from_ms(100);
 /// The longest such wait.
 pub const LINK_RETRY_MAX: DurationMs = DurationMs::from_secs(5);
-/// Between two looks of an agent at everything it has, besides those that news causes.
+/// The interval of an agent's full reconciliation, besides those that updates trigger.
 pub const AGENT_RECONCILE: DurationMs = DurationMs::from_secs(10);
-/// Between two looks of an agent at its firewall rules, however often rules are removed on its host.
+/// The minimum interval between firewall checks, however often rules are removed on the host.
 pub const FIREWALL_PAUSE: DurationMs = DurationMs::from_ms(500);
 /// How long finding an image's digest may take before a deploy is decided.
 pub const IMAGE_RESOLVE: DurationMs = DurationMs::from_secs(12);
