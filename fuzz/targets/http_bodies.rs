@@ -145,7 +145,7 @@ impl World {
     /// One request with this body, and what must be true of its answer.
     fn ask(&mut self, route: u8, body: &[u8]) {
         self.asked += 1;
-        // Nobody is asked to slow down.
+        // Stay below the rate limit.
         self.clock.advance(DurationMs::from_secs(1));
         let route = &self.routes[usize::from(route) % self.routes.len()];
         let once = RequestId::from_parts(self.clock.now(), self.random.u128());

@@ -1,6 +1,5 @@
-//! For how long nothing can be written when the leader is killed: three servers with default settings,
-//! each in a network namespace of its own, clients that write all the time through the members that are
-//! left, and SIGKILL for whoever leads, fifty times.
+//! The write outage when the leader is killed: three servers with default settings, each in a network namespace of its
+//! own, clients that write all the time through the members that are left, and SIGKILL for the leader, fifty times.
 //!
 //! The gap is the time from the signal to the first answer *executed* to a write that was sent after it.
 //! Nothing that was acknowledged may be lost and no request may have run twice: afterwards every

@@ -325,7 +325,7 @@ fn fm_k_without_a_registry_cached_images_deploy_and_others_wait() {
     let answer = get_blocking(&scene.routes.tcp, "/version", Duration::from_secs(3)).expect("version 1");
     assert_eq!(answer.body, b"v1\n");
 
-    // The registry is back, and nobody has to do anything.
+    // The registry is back; recovery is automatic.
     registry.resume().expect("the registry again");
     wait_for("version 2 to answer", SOON, || {
         let answer = get_blocking(&scene.routes.tcp, "/version", Duration::from_secs(3)).ok()?;

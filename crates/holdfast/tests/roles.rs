@@ -98,7 +98,7 @@ fn a_server_outlives_whoever_read_its_lines() {
     let listen = free_address();
     let mut command = holdfast(dir.path(), &["server", "--data-dir", "data", "--listen", &listen]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program runs");
-    // As `holdfast server 2>&1 | head` does: nobody reads what it prints.
+    // As `holdfast server 2>&1 | head` does: its output is not read.
     drop((child.stdout.take(), child.stderr.take()));
     let mut server = Server { child, token: String::new() };
     let url = format!("http://{listen}");
@@ -235,7 +235,7 @@ fn a_server_that_others_reach_serves_tls_and_is_known_by_its_fingerprint() {
     let status = holdfast(dir.path(), &["cluster", "status", "--json"]).output().expect("it runs");
     assert!(String::from_utf8_lossy(&status.stdout).contains(&format!("sha256={pin}")), "{status:?}");
 
-    // Another fingerprint, none, and plain HTTP: nothing is sent, and the token is shown to nobody.
+    // Another fingerprint, none, and plain HTTP: nothing is sent, including the token.
     let url = format!("https://127.0.0.1:{port}");
     let ask = |url: &str| {
         said(holdfast(dir.path(), &["whoami", "--server", url]).env("HOLDFAST_TOKEN", &server.token))

@@ -26,7 +26,7 @@ enum Reaction {
     Answer(u16, Value),
     /// Only so many bytes of the answer.
     Part(usize, Value),
-    /// The answer, and nobody listens any more.
+    /// Responds, then stops listening.
     Last(Value),
     Cut,
 }
@@ -68,7 +68,7 @@ impl Fake {
                     body.len()
                 );
                 if last {
-                    // Before the answer: whoever has it finds nobody.
+                    // Close before responding, so that the client's next connection is refused.
                     drop(listener);
                     let _ = stream.write_all(answer.as_bytes());
                     return;

@@ -180,7 +180,7 @@ impl Drop for Scene {
             up.kill_hard();
         }
         children.iter().for_each(|(_, child)| child.kill(libc::SIGKILL));
-        // Nobody is left to tell.
+        // An error cannot be reported here.
         clear_host(self.dir.path()).ok();
     }
 }

@@ -447,7 +447,7 @@ fn a_handover_loses_nothing_and_says_why() {
     }
 }
 
-/// Found by the simulator: an epoch that nobody had asked for said what an earlier one had said.
+/// Found by the simulator: an automatic epoch repeated the reason of an earlier one.
 #[test]
 fn what_a_handover_says_is_for_one_epoch_only() {
     let cluster = Cluster::of(2, Failover::Automatic);
@@ -657,7 +657,7 @@ fn a_member_from_an_older_copy_of_its_directory_is_refused() {
     cluster.start(node);
     leader.append(EventId::ZERO, event("it acknowledges this")).wait().expect("written");
     cluster.board.level(&leader);
-    // Whoever it has spoken to knows of its later life.
+    // Its peers know of its later incarnation.
     let said = cluster.runtime.block_on(cluster.board.member(node).validate()).said;
     assert!(said.values().all(|said| !matches!(said, Said::Silent(_))), "{said:?}");
     cluster.stop(node);

@@ -131,7 +131,7 @@ impl Cluster {
         self.board.ends(node).close();
     }
 
-    /// Ends a process at once. What it does afterwards nobody hears, and it does not reach the disk.
+    /// Kills a process: nothing that it does afterwards reaches the network or the disk.
     fn kill(&self, node: NodeId) {
         let log = self.board.ends(node);
         self.disks[&node].disk.restart();
@@ -170,7 +170,7 @@ fn fm_cfg6_a_follower_whose_disk_is_full_votes() {
     let (gone, full) = (old.node(), cluster.other(old.node()));
     cluster.disks[&full].disk.set_capacity(Some(0));
     drop(old);
-    // Not in good order: nobody hands the lead over.
+    // An unclean stop, without a handover.
     cluster.kill(gone);
     let next = cluster.board.leader();
     assert_ne!(next.node(), gone);
@@ -226,8 +226,8 @@ fn a_member_whose_answer_waits_for_the_disk_holds_up_no_other() {
     });
 }
 
-/// Rolled back to a snapshot of its machine while the same life went on, it begins a life that nobody has
-/// seen; and so does a copy that was started often.
+/// A member rolled back to a snapshot taken within the same incarnation starts an unseen one; so does a copy that was
+/// started often.
 #[test]
 fn an_older_copy_is_refused_however_late_its_life_is() {
     for starts in [0, 5] {

@@ -67,8 +67,8 @@ fn entries_are_read_beside_the_writer_and_through_the_archive() {
     assert_eq!((at, content.as_slice()), (wal.head().event, b"state".as_slice()));
 }
 
-/// A leader's entries that were never committed are cut, and others come in their place. Whoever had
-/// read the file before must not give the old ones.
+/// A leader's uncommitted entries are truncated and replaced. A reader that has read the file before must not return
+/// the old ones.
 #[test]
 fn entries_that_were_cut_are_not_given_from_memory() {
     let (_, disk) = new_disk();

@@ -103,7 +103,7 @@ fn an_append_cut_short_by_a_full_disk_leaves_nothing() {
     }
 }
 
-/// A failed sync: whoever waits is told the truth, nothing is written afterwards, the process dies.
+/// After a failed sync, waiting callers get the true outcome, nothing more is written, and the process dies.
 #[test]
 fn fm_p2_a_failed_sync_stops_the_log_for_good() {
     for fault in [Fault::Io, Fault::NoSpace] {
@@ -166,7 +166,7 @@ fn an_epoch_is_opened_by_an_entry_and_stays_open() {
     assert_eq!(epochs, [first, first.next()]);
 }
 
-/// A snapshot that cannot be written harms nobody (row CFG7), and a closed log still answers reads.
+/// A snapshot that cannot be written is harmless (row CFG7), and a closed log still answers reads.
 #[test]
 fn fm_cfg7_a_snapshot_that_fails_leaves_the_one_before() {
     let disk = SimDisk::new(6);

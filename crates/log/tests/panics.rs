@@ -1,4 +1,4 @@
-//! A writer that panics: nobody waits for it in vain, and the process is told to end.
+//! A writer that panics: no caller hangs, and the process is told to exit.
 
 mod alone;
 mod hooked_disk;

@@ -1,5 +1,5 @@
-//! A member's damaged log is repaired from members at work: whoever leads proves it first, and what a
-//! read finds damaged is repaired by the next start.
+//! A damaged log is repaired from running members: the leader first proves its leadership, and damage found by a read
+//! is repaired at the next start.
 
 #![allow(
     clippy::disallowed_methods,
@@ -156,7 +156,7 @@ fn fm_cfg6_a_damaged_end_is_taken_from_a_leader_that_proves_that_it_leads() {
     let error = three.start(hurt).expect_err("damaged");
     assert!(error.is_damage(), "{error}");
     three.write(10);
-    // One that leads and hears nobody does not say that it leads.
+    // An isolated leader does not claim to lead.
     let leader = three.board.leader();
     three.board.cut(leader.node());
     let asked = three.runtime.block_on(leader.answer(Question::Lead));

@@ -327,7 +327,7 @@ async fn one_that_claims_to_be_another_is_refused() {
     assert!(why.contains(&format!("it claims to be member {}", id(3))), "{why}");
     assert_eq!(served.refused().await, why);
     assert_eq!(served.begun(), 0);
-    // The other way round: whoever answers must be the one that was asked.
+    // The other direction: the responder must be the member that was called.
     let caller = Caller::new(tls(&authority, 2));
     let why = refusal(caller.asked(3, served.address, "hello").await);
     assert!(why.contains(&format!("is not member {}", id(3))), "{why}");
@@ -355,7 +355,7 @@ async fn a_frame_above_the_limit_closes_the_connection() {
     let mut stream = raw(&own, &own, id(1), served.address).await;
     stream.write_all(&hello(1, id(2))).await.expect("written");
     assert_eq!(heard(&mut stream).await.0, 2, "welcome");
-    // Nothing follows the header: whoever made room for the content would wait for it.
+    // Nothing follows the header: a reader that accepted the size would wait for the content.
     stream.write_all(&frame(u32::MAX as usize, 4, &[])).await.expect("written");
     let (kind, why) = heard(&mut stream).await;
     assert_eq!(kind, 3);

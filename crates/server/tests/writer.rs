@@ -22,7 +22,7 @@ struct Failing {
     pause: Mutex<Option<Pause>>,
     /// The next read of what is new loses its first event.
     lose: AtomicBool,
-    /// What is appended is durable, and whoever appended it hears of it when the test lets go.
+    /// Appends are durable, but acknowledged only when the test releases this lock.
     late: Arc<tokio::sync::Mutex<()>>,
     /// What another node writes in the place of the next append, whose outcome is unknown.
     usurper: Mutex<Option<Batch>>,

@@ -134,8 +134,7 @@ fn a_leader_that_was_cut_off_for_a_moment_writes_again() {
     holds(713);
 }
 
-/// Found by the simulator: a node remembered why the lead had been handed to it, and said so again in an epoch
-/// that nobody had asked for.
+/// Found by the simulator: a node repeated the reason of a handover in a later automatic epoch.
 #[test]
 fn a_word_of_an_operator_is_for_one_epoch() {
     holds(355);

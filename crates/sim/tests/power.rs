@@ -42,7 +42,7 @@ fn at_each(cut: impl Fn(u64) -> Cut, first: u64, expected: impl Fn(&CutShort) ->
     panic!("no end of operations");
 }
 
-/// Whoever was told that it succeeded, must find it so.
+/// A promotion that was reported as successful must have taken effect.
 fn true_to_its_word(came: &CutShort) -> bool {
     !matches!(came.said, Some(Promotion::Succeeded(_))) || came.moved
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt::Write, fs};
 /// For each crate, the crates of ours it may use. `agent` and `edge` never see `domain` or `log`:
 /// what they obey are plans, and they cannot reach for a policy even by mistake.
 const MAY_USE: [(&str, &[&str]); 19] = [
-    // Stands in for a library; nobody here calls it.
+    // A stand-in for a library; no crate here calls it.
     ("base2histogram", &[]),
     ("types", &[]),
     ("domain", &["types"]),

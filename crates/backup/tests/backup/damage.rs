@@ -112,7 +112,7 @@ async fn what_comes_before_the_damage_can_be_restored_by_asking_for_it() {
     fs::remove_file(&path).expect("removes");
     let error = world.restore("gap", To::Last).await.expect_err("a part is missing");
     assert!(matches!(error, RestoreError::Broken { reached: found, .. } if found == reached), "{error}");
-    // Whoever goes on archiving notices, and closes the gap.
+    // The next archiver detects the gap and closes it.
     let mut archiver = Archiver::start(world.store.clone(), key(), world.source()).await.expect("starts");
     archiver.step().await.expect("archives");
     let (head, _) = events(&world.log);

@@ -94,7 +94,7 @@ fn nothing_waits_for_a_time_that_a_wrong_clock_told() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A request that is born so long after the first moment, by the clock of whoever asks.
+    /// A request created this long after the start, by the client's clock.
     Ask(u8),
     /// All verdicts but so many are forgotten.
     Forget(u8),

@@ -153,7 +153,7 @@ fn nothing_is_done_in_the_name_of_somebody_who_was_changed_before_its_turn() {
         let settled = world.submit_as(actor, &command, None, None);
         assert_eq!(settled, Handled::Rejected(Rejection::AuthorityMoved(name("ann"))));
     }
-    // Who asks after that is judged by what is so then.
+    // Later requests are judged by the state at that time.
     world.judged = Some(world.state.head);
     assert!(matches!(world.submit_as(Actor::Token(own), &command, None, None), Handled::Decided { .. }));
 }
@@ -231,7 +231,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever is tried, somebody can open the org as its owner without anybody else's help.
+    /// Whatever is tried, an owner remains who can log in without help.
     #[test]
     fn somebody_is_always_left_who_may_do_everything(steps in steps()) {
         let mut world = World::new();

@@ -237,7 +237,7 @@ fn run(world: &mut World, act: &Act) {
     }
 }
 
-/// What somebody confirmed: it is done, or refused for what it would leave unknown.
+/// A confirmed removal is executed, or refused because it would leave something unknown.
 fn take_out(world: &mut World, act: &Act) {
     let app = |world: &World, nth: u8| {
         let called = if nth == 0 { "shop" } else { "blog" };
@@ -256,7 +256,7 @@ fn take_out(world: &mut World, act: &Act) {
         Act::Disable { node } => drop(world.disable(nth_node(world, node)).expect("it is as shown")),
         Act::Remove { node, said_off } => {
             let id = nth_node(world, node);
-            // The others still have somewhere to run, and somebody to route to them.
+            // The other instances still have a node and an edge.
             let is_last = |role| {
                 let has = |found: &&NodeId| world.machines[*found].roles.contains(&role);
                 world.machines.keys().filter(has).collect::<Vec<_>>() == [&id]

@@ -221,7 +221,7 @@ fn sent() -> impl Strategy<Value = Sent> {
 }
 
 proptest! {
-    /// Whoever sends it again, and whatever was forgotten meanwhile.
+    /// Regardless of who resends it and of what was forgotten meanwhile.
     #[test]
     fn a_request_runs_once_and_never_after_it_was_voided(all in prop::collection::vec(sent(), 1..120)) {
         let (mut world, env) = world();
@@ -253,7 +253,7 @@ proptest! {
     }
 }
 
-/// Whoever asks by a token that ended between the rim and the turn of the command.
+/// The token expires between authentication and the decision on the command.
 #[test]
 fn nothing_new_is_done_in_the_name_of_a_token_that_was_revoked_before_its_turn() {
     let (mut world, env) = world();

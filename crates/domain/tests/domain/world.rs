@@ -358,7 +358,7 @@ impl World {
             let found = backends.map(|route| route.backends.iter().any(|backend| backend.instance == id));
             route.is_none() || found.unwrap_or(false)
         };
-        // Edges that are silent all together serve what is ready, as far as anybody can tell.
+        // If all edges are silent, they are assumed to serve the ready instances.
         let knows = |generation: Generation| {
             dark || state.nodes.iter().all(|(id, node)| {
                 let seen = self.observed.nodes.get(id).and_then(|seen| seen.edge.as_ref());
@@ -471,7 +471,7 @@ impl World {
     /// A drain leaves what is wanted, or what there was if that is less.
     fn check_stays_up(&self, before: &State, id: InstanceId) {
         let instance = &before.instances[&id];
-        // Somebody confirmed that it has to go.
+        // Its removal was confirmed.
         if before.is_evicted(instance) {
             return;
         }

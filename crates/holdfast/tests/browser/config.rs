@@ -1,5 +1,5 @@
-//! Configuration from the page: two members take a change from its first word to its release, which is seen on
-//! pages that stand open, and a third person reads how it came about; a release goes out in stages.
+//! Configuration in the console: two users take a change from draft to release, open pages update, and a third user
+//! reads its history; a release is rolled out in stages.
 
 use crate::{
     driver::{At, Browser},
@@ -29,7 +29,7 @@ impl Scene {
         command.args(words).args(["--server", &self.platform.url()]);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the program runs");
-        // Whoever does not read it has gone already.
+        // The child may have exited without reading it.
         let _unread = child.stdin.take().expect("piped").write_all(input.as_bytes());
         let output = child.wait_with_output().expect("it ends");
         assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -84,7 +84,7 @@ fn two_members_take_a_change_to_its_release_and_another_reads_its_history() {
     bob.go(&format!("{url}/config/shop%2Fprod"));
     bob.reads("20");
     publishes(&ann);
-    // Nobody has touched bob's page since.
+    // Bob's page was not reloaded.
     bob.reads("Open from nine to six.");
     bob.reads("release 2");
     let reader = Browser::start(&At::here());

@@ -135,7 +135,7 @@ fn confirmed(scene: &Scene, browser: &Browser) {
     assert_eq!(scene.deletions(), 1);
 }
 
-/// What somebody else decides meanwhile is said, and nothing is done.
+/// A concurrent change is reported, and nothing is executed.
 fn stale(scene: &Scene, browser: &Browser) {
     let request = scene.explain(browser, "beta");
     scene.cli(&["scale", "web=3", "--app", "demo", "--env", "beta", "--no-wait"]).executed().expect("scaled");
@@ -171,7 +171,7 @@ enum Closes {
     Killed,
 }
 
-/// Closed after the confirmation has come to the server: executed once, whoever still looks.
+/// The tab is closed after the confirmation reached the server: the act is still executed once.
 fn closed(scene: &Scene, env: &str, closes: Closes) {
     let (before, browser) = (scene.deletions(), scene.browser());
     let request = scene.explain(&browser, env);
@@ -183,7 +183,7 @@ fn closed(scene: &Scene, env: &str, closes: Closes) {
     } else {
         // The server stands still with the confirmation in its hands until the browser is gone.
         scene.platform.stop_server_at("act.judged").expect("told");
-        // Later: the driver waits for what a script itself sets going, and nobody answers that now.
+        // Deferred: the driver waits for requests that a script starts directly, and this one gets no response now.
         browser.script(
             "const form = document.querySelector('form[action=\"/do/delete-env\"]'); \
              setTimeout(() => form.requestSubmit(), 200)",

@@ -20,7 +20,7 @@ const ANSWER: Duration = Duration::from_secs(60);
 /// The key under which WebDriver names an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// The flags that a headless Chromium of root's needs, and those that keep it from calling anybody.
+/// The flags that headless Chromium needs as root, and those that disable its own network calls.
 const FLAGS: [&str; 12] = [
     "--headless",
     "--no-sandbox",

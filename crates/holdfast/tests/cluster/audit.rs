@@ -1,5 +1,5 @@
-//! The audit of three members: what was attempted stands there once, whoever was killed, and whatever
-//! was changed in a journal is found.
+//! The audit log of three members: each attempt is recorded once, whichever member is killed, and tampering is
+//! detected.
 
 use crate::{
     disk::Disk,
@@ -67,7 +67,7 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     let answer = crate::wire::call(cluster.host(2), &call, ANSWER).expect("an answer");
     assert_eq!(answer.status, 401, "{answer:?}");
 
-    // Explained at member 2, which is stopped in good order before anybody confirms.
+    // Explained at member 2, which shuts down cleanly before the confirmation.
     let body = json!({ "node": NAMES[2], "reason": "to be abandoned" });
     let answer = send(cluster, 2, "/v1/cluster/fence?explain", &abandoned, &body).expect("an answer");
     assert_eq!(answer.status, 200, "{answer:?}");

@@ -72,7 +72,7 @@ fn fm_b_whoever_leads_next_goes_on_with_the_backups() {
     let goes_on = |failure: &&Value| failure["goes_on"] == true;
     let failures = done["failures"].as_array().cloned().unwrap_or_default();
     assert_eq!(failures.iter().find(goes_on), None, "{done}");
-    // Nobody fought over the store: all of it is right.
+    // No two members wrote to the store at once: all of it verifies.
     ALL.iter().for_each(|at| cluster.kill(*at));
     let verify = ["cluster", "backup", "--to", "backups", "--key-file", "key", "--verify", "--json"];
     let verified = cluster.cli(0, &verify).executed().expect("verifies").json().expect("JSON");

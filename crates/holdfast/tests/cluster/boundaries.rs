@@ -26,7 +26,7 @@ enum Who {
     Primary,
     /// The one that votes.
     Third,
-    /// Whoever comes there first of those that may.
+    /// The first eligible member to reach the failpoint.
     Any,
 }
 
@@ -106,7 +106,7 @@ const HANDING_ELECTED: &[Row] = &[
     (Who::Target, EpochDurable, 1, Gives::Either),
 ];
 
-/// Of an election that nobody asked for: the leader is gone, and whoever comes there first goes too.
+/// An automatic election: the leader is killed, and so is the first member to reach the failpoint.
 const ELECTING: &[Row] = &[
     (Who::Any, VoteOwn, 1, Gives::Either),
     (Who::Any, VoteOwnDurable, 1, Gives::Either),
@@ -164,7 +164,7 @@ impl Trial {
         (number("epoch"), number("term"))
     }
 
-    /// All that anybody has is on every member, so that each of them may be promoted.
+    /// All members have all entries, so that any of them may be promoted.
     fn settled(&self) {
         wait_for("all members to have every entry", SOON, || {
             let status = self.cluster.status(0)?;
@@ -217,7 +217,7 @@ impl Trial {
         })
     }
 
-    /// One promotion of the next member, in which somebody dies. The primary is cut off meanwhile.
+    /// One promotion of the next member, in which a member dies. The primary is cut off meanwhile.
     fn promotion(&mut self, (who, boundary, times, gives): Row) {
         let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
         let victim = if who == Who::Target { target } else { third };
@@ -257,7 +257,7 @@ impl Trial {
         ALL.iter().for_each(|at| self.cluster.answers(*at));
     }
 
-    /// One handover to the next member, under load, in which somebody dies.
+    /// One handover to the next member, under load, in which a member dies.
     fn handover(&mut self, (who, boundary, times, gives): Row) {
         let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
         let victim = match who {
@@ -303,7 +303,7 @@ impl Trial {
         self.came_of(Act { why, gives: Gives::Either, said, moved: false }, (old, target), before);
     }
 
-    /// The leader is killed, and whoever comes to a boundary first of those that elect another.
+    /// Kills the leader, then the first member that reaches a failpoint of the election.
     fn election(&mut self, (_, boundary, times, _): Row) {
         let old = self.primary;
         eprintln!("{} is gone; {}", NAMES[old], boundary.name());
@@ -320,7 +320,7 @@ impl Trial {
         self.writable(&ALL);
     }
 
-    /// The one that leads, and nobody beside it.
+    /// The only leader.
     fn one_leads(&self) -> usize {
         let next = self.cluster.leader_among(&ALL);
         let leaders = ALL.iter().filter(|at| self.cluster.leads(**at)).count();
@@ -490,7 +490,7 @@ fn fm_o3_a_promotion_whose_client_hangs_up_runs_to_its_end_and_its_reason_is_use
     trial.cluster.host(0).cut(Way::Both);
     let why = "nobody waits for this";
     let asked = trial.explained(1, "promote", 1, why);
-    // It stands still when it has begun; whoever asked is gone before it goes on.
+    // It is paused after it starts; the client disconnects before it resumes.
     trial.cluster.arm_to_stop(1, VoteOwn);
     let (host, bearer) = (trial.cluster.host(1).clone(), format!("Bearer {}", trial.cluster.token()));
     let headers = [("authorization", bearer.as_str()), ("holdfast-confirm", asked.token.as_str())];
@@ -506,7 +506,7 @@ fn fm_o3_a_promotion_whose_client_hangs_up_runs_to_its_end_and_its_reason_is_use
     assert_eq!(trial.cluster.leader_among(&[1, 2]), 1);
     trial.cluster.host(0).heal();
     trial.writable(&ALL);
-    // The next epoch of the same process is one that nobody asked for.
+    // The next epoch of the same process is an automatic one.
     trial.cluster.kill(0);
     trial.cluster.kill(2);
     trial.cluster.start(2);

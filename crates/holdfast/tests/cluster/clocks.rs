@@ -46,7 +46,7 @@ fn fm_t1_a_leader_whose_clock_jumps_two_days_ahead_moves_nothing_but_the_lead() 
 
     cluster.set_clock(wrong, "+2d");
     let next = cluster.leader_among(&others);
-    // Whoever asks there has the wrong clock as well, and reads need none.
+    // A client there has the wrong clock too, and reads need no clock.
     ALL.iter()
         .for_each(|at| assert_eq!(price(*at).trim(), "1", "published early, or a token that ended early"));
     run(&cluster, next, &["config", "set", "shop", "a=1"]);

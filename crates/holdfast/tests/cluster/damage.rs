@@ -127,7 +127,7 @@ fn fm_cfg6_a_repair_that_is_killed_goes_on_and_votes_for_nobody_before() {
     is_repaired(&cluster, hurt);
     cluster.stop(hurt);
     flip(&cluster, hurt, 0.6);
-    // Nobody can be asked: it says so, and takes no part.
+    // No peer is reachable: it reports that and does not participate.
     cluster.host(hurt).cut(Way::Both);
     cluster.start(hurt);
     wait_for("the repair to be told", SOON, || {

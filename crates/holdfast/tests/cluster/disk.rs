@@ -62,14 +62,14 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         if self.image.is_some() {
-            // Nobody can be killed who waits for it. It fails if it is not frozen.
+            // A process blocked on it cannot be killed. This fails if it is not frozen.
             let _ = Command::new("fsfreeze")
                 .arg("--unfreeze")
                 .arg(self.dir.path())
                 .stderr(Stdio::null())
                 .status();
         }
-        // Whoever still has a file open on it is being killed.
+        // Processes with open files on it are being killed.
         let _ = Command::new("umount").arg("-l").arg(self.dir.path()).status();
     }
 }

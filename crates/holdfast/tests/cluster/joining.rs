@@ -30,7 +30,7 @@ fn fm_cfg8_whoever_cannot_join_is_told_what_differs() {
     assert_eq!(first.stdout, after.stdout);
     cluster.all_vote(3);
 
-    // A used secret lets nobody else in.
+    // A secret works only once.
     refused(&cluster.ask_to_join(3, NAMES[3], 0, &secret), &["used"]);
     // A name that is taken.
     let secret = cluster.secret(1);
@@ -75,7 +75,7 @@ fn fm_cfg8_a_member_of_another_cluster_is_refused_by_what_differs() {
     );
     // A directory that has a log of its own is not given another.
     refused(&cluster.ask_to_join(1, NAMES[1], 0, &own), &["holds the log of node"]);
-    // Nobody is there.
+    // Nothing listens at that address.
     let secret = cluster.secret(0);
     let nobody = cluster.ask_to_join(2, NAMES[2], 2, &secret);
     assert!(nobody.code == 6 && nobody.stderr.contains("10.77.0.3:7071"), "{nobody:?}");
@@ -84,7 +84,7 @@ fn fm_cfg8_a_member_of_another_cluster_is_refused_by_what_differs() {
     cluster.start(2);
     cluster.all_vote_of(&[0, 2], 2);
 
-    // Another failover mode, in a file that somebody changed: refused by name, and nothing is lost.
+    // Another failover mode, in an edited file: refused by name, and nothing is lost.
     cluster.stop(2);
     let file = cluster.data(2).join("member.toml");
     let text = std::fs::read_to_string(&file).expect("settings");
@@ -177,7 +177,7 @@ fn a_removed_member_and_one_that_forgot_are_refused_by_name() {
 fn a_join_whose_answer_is_lost_is_unknown_and_the_same_command_finishes_it() {
     let mut cluster = Cluster::of(Made { members: 2, spare: 1, flags: &["--failover", "operator"] });
     let secret = cluster.secret(0);
-    // The leader dies when it is written down and nobody was told; whoever asked, asked another member.
+    // The leader dies after recording the join and before responding; the request went through another member.
     cluster.arm(0, Failpoint::MemberAdmitted, 1);
     let lost = cluster.ask_to_join(2, NAMES[2], 1, &secret);
     cluster.killed_at(0, Failpoint::MemberAdmitted);

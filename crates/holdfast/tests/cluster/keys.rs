@@ -1,5 +1,4 @@
-//! Another master key for three members: each has it in a file of its own, and whoever leads wraps the data keys
-//! anew.
+//! Another master key for three members: each has it in a file of its own, and the leader rewraps the data keys.
 
 use crate::{
     ledger::fresh,
@@ -98,7 +97,7 @@ fn the_master_key_of_three_members_is_changed_while_they_run_and_whoever_leads_t
     says(&cluster, &ALL, false);
 }
 
-/// An image of which nothing but its manifest is there: nobody runs it.
+/// An image with only a manifest; it is never run.
 fn image(cluster: &Cluster) -> String {
     let config = format!("sha256:{}", "0".repeat(64));
     let manifest = format!(

@@ -31,7 +31,7 @@ pub enum Told {
     Executed(u64),
     /// It had no effect and never will.
     NotExecuted,
-    /// Nobody could say, or nobody answered.
+    /// The outcome was unknown, or there was no response.
     Unknown,
 }
 
@@ -178,8 +178,8 @@ impl Ledger {
         after.map(|line| line.answered).min()
     }
 
-    /// Every request must be what its client was told, by the word of every one of `members`, which
-    /// have the same events; what nobody could say becomes certain now. Voids what was never seen.
+    /// Checks each request's reported outcome against all `members`, which have the same events. Resolves unknown
+    /// outcomes, and voids requests that were never seen.
     pub fn agrees(&self, cluster: &Cluster, members: &[usize]) -> Count {
         for line in self.0.iter().filter(|line| line.told == Told::Unknown) {
             self.resolve(cluster, members[0], line);
@@ -243,7 +243,7 @@ impl Ledger {
         }
     }
 
-    /// Asks what became of a request, and makes sure that one nobody has seen never runs.
+    /// Looks up the outcome of a request, and voids it if it was not seen.
     fn resolve(&self, cluster: &Cluster, at: usize, line: &Line) {
         let path = format!("/v1/requests/{}", line.request);
         let state = cluster.read(at, &format!("{path}?consistency=linearizable"));

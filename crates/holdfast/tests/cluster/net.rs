@@ -33,7 +33,7 @@ pub enum Way {
     Both,
 }
 
-/// Machines that reach each other and nobody else. Gone when dropped.
+/// Machines on an isolated network. Removed when dropped.
 pub struct Net {
     bridge: String,
     hosts: Vec<Host>,

@@ -1,5 +1,4 @@
-//! Members that wait for an operator: `failover = operator`. Nobody takes authority by itself, and a
-//! promotion gives it wholly or not at all.
+//! Clusters with `failover = operator`: no member takes over automatically, and a promotion is atomic.
 
 use crate::{
     ledger::{Ledger, Told, Writers, write},
@@ -36,7 +35,7 @@ fn promoted(cluster: &Cluster, node: usize) -> u64 {
     done.json().expect("JSON")["epoch"].as_u64().expect("an epoch")
 }
 
-/// Waits until all that anybody has is on every member, so that each of them may be promoted.
+/// Waits until all members have all entries, so that any of them may be promoted.
 fn settled(cluster: &Cluster) {
     wait_for("all members to have every entry", SOON, || {
         let status = cluster.status(0)?;
@@ -62,8 +61,7 @@ fn promoted_of(cluster: &Cluster, members: &[usize]) -> (usize, u64) {
     (node, promoted(cluster, node))
 }
 
-/// A primary that has just died was heard a moment ago, and as long as that is so a promotion is
-/// denied: asks until it is not.
+/// A promotion is denied while the dead primary still counts as recently heard. Retries until it does not.
 fn explained_in_time(cluster: &Cluster, node: usize) -> (Value, String) {
     let act = [&["cluster"], promote(node).as_slice(), &["--explain", "--json"]].concat();
     let mut last = None;
@@ -96,7 +94,7 @@ fn writable(cluster: &Cluster, members: &[usize]) {
     }
 }
 
-/// Nobody of these takes authority by itself, however often an election could have been held by now.
+/// Checks that none of these becomes leader within several election timeouts.
 fn nobody_leads(cluster: &Cluster, members: &[usize]) {
     let since = Instant::now();
     while since.elapsed() < Duration::from_secs(2) {
@@ -132,7 +130,7 @@ fn fm_p4_a_dead_primary_leaves_no_writable_node_until_an_operator_says_so() {
         cluster.start(at);
     }
     nobody_leads(&cluster, &[1, 2]);
-    // The one that the last epoch names needs nobody's word.
+    // The member that the last epoch names needs no promotion.
     cluster.start(0);
     assert_eq!(cluster.leader_among(&ALL), 0);
     writable(&cluster, &ALL);
@@ -429,7 +427,7 @@ fn fm_b_a_standby_is_promoted_when_the_primary_is_gone_for_good() {
         let rows = rows.as_array().expect("views");
         assert!(!rows.is_empty() && rows.iter().all(|row| row["equal"] == true), "{rows:?}");
     }
-    // Whoever lost its disk is no member any more; a fresh directory takes its place.
+    // A member that lost its disk is removed; a new directory replaces it.
     let remove = ["remove", NAMES[0], "--reason", "its disk is lost"];
     let (_, token) = explained(&cluster, next, &remove);
     confirm(&cluster, next, &remove, &token).executed().expect("removed");

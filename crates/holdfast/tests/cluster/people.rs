@@ -1,4 +1,4 @@
-//! Somebody who has logged in on one member writes through another, and is out everywhere at once.
+//! A user who logged in on one member writes through another, and loses access on all at once.
 
 use crate::{
     ledger::fresh,
@@ -90,7 +90,7 @@ fn a_session_writes_through_the_leader_and_ends_with_its_member() {
     assert_eq!(after.status, 401, "and it ends with its server: {after:?}");
 }
 
-/// The same for somebody who has logged in with a token, on the page.
+/// The same for a console session opened with a token.
 fn by_token(cluster: &Cluster, at: usize, leader: usize) {
     let own = ("origin", "http://holdfast");
     let form = Value::String(format!("token={}&to=%2Ftokens", cluster.token()));

@@ -191,7 +191,7 @@ impl Cluster {
     pub fn join(&mut self, at: usize) {
         let secret = self.secret(0);
         self.ask_to_join(at, NAMES[at], 0, &secret).executed().expect("let in");
-        // Whoever leads signs webhooks and opens secrets: each member has the master key.
+        // Any leader must sign webhooks and decrypt secrets, so each member has the master key.
         let [from, to] = [0, at].map(|at| self.data(at).join("master.key"));
         std::fs::copy(from, to).expect("a master key");
         self.start(at);
@@ -533,7 +533,7 @@ impl Drop for Cluster {
             for (at, name) in NAMES.iter().enumerate().take(self.members.len()) {
                 eprintln!("--- {name} said last:\n{}", self.last_words(at));
             }
-            // For whoever wants to look: HOLDFAST_TEST_KEEP=1.
+            // Set HOLDFAST_TEST_KEEP=1 to keep the files for inspection.
             if std::env::var_os("HOLDFAST_TEST_KEEP").is_some() {
                 eprintln!("--- kept: {}", self.dir.path().display());
                 self.dir.disable_cleanup(true);

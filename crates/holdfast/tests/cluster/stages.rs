@@ -1,5 +1,5 @@
-//! A release of configuration that goes out in stages while members fail: whoever has it keeps it, and it goes
-//! further or stays where it is, whoever leads.
+//! A staged rollout while members fail: clients keep their release, and the rollout advances or holds across leader
+//! changes.
 
 use crate::{
     ledger::fresh,
@@ -44,7 +44,7 @@ fn reads(cluster: &Cluster, members: &[usize], client: &str, value: &str) {
     }
 }
 
-/// Waits until what goes out is so, as the member knows it that leads.
+/// Waits until the leader's view of the rollout meets the condition.
 fn until(cluster: &Cluster, what: &str, is: impl Fn(&Value) -> bool) -> Value {
     let mut last = Value::Null;
     let found = wait_for(what, SOON, || {

@@ -1,5 +1,5 @@
-//! Watches of configuration while members are killed, stand still and are cut off: whoever goes on where it
-//! was sees every change once and in order, at whichever member.
+//! Configuration watches while members are killed, paused and partitioned: a resumed watch sees every change once and
+//! in order, on any member.
 
 use crate::{
     followed::{self, Followed, Stream, ask, body, written},
@@ -30,7 +30,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 /// Releases that are written while everything happens.
 const CHANGES: u32 = 10_000;
 const WRITERS: usize = 12;
-/// Values that are written among the first of them, where nobody watches: together more than a segment of the log.
+/// Values written early to an unwatched namespace: together more than a segment of the log.
 const LARGE: usize = 66;
 const LARGE_BYTES: usize = 1_000 << 10;
 /// Releases after each of them.
@@ -151,7 +151,7 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
 }
 
 impl Watch {
-    /// Begins at a member, and has what holds there when this returns.
+    /// Starts a watch at a member, and returns once it has the current values.
     fn begin(cluster: &Cluster, first: usize, course: Course) -> Self {
         let hosts: Vec<Host> = ALL.iter().map(|at| cluster.host(*at).clone()).collect();
         let (token, seen) = (cluster.token().to_owned(), Arc::new(Mutex::new(Seen::default())));
@@ -273,7 +273,7 @@ fn fm_cfg2_a_watch_that_is_moved_paused_and_cut_sees_each_of_10_000_changes_once
     cluster.kill(leader);
     until(&cluster, 30);
     cluster.start(leader);
-    // Another stands still, and whoever watches there goes elsewhere.
+    // Another member is paused, and its watchers move elsewhere.
     let other = ALL.into_iter().find(|at| ![leader, steady].contains(at)).expect("a third");
     cluster.signal(other, libc::SIGSTOP);
     until(&cluster, 45);
@@ -351,7 +351,7 @@ fn fm_cfg2_a_leader_that_stood_still_takes_nothing_newer_for_lost() {
     written.ends(&cluster, &ALL);
 }
 
-/// A way to a member for clients that are on none of the machines, whoever is cut off from whom. It counts them.
+/// A proxy to a member for outside clients, unaffected by partitions. It counts them.
 struct Door {
     url: String,
     callers: Arc<AtomicU32>,
@@ -412,7 +412,7 @@ fn fm_cfg4_a_client_of_a_member_that_is_cut_off_is_told_what_the_others_publish(
     written.goes_on(&cluster, &rest);
     reads(5);
 
-    // Whoever has no other is still told what is known there, how old that is, and that nothing else will come.
+    // A client without another server still gets this member's data, its age, and notice that no updates will come.
     let of = (cluster.host(apart), cluster.token());
     let page = |path: &str| read_page(of, path, None, IMPATIENCE);
     let old = wait_for("its age", SOON, || page(followed::WATCH).filter(|page| page.age_ms.is_some()));

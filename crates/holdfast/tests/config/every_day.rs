@@ -209,7 +209,7 @@ fn whoever_follows_a_namespace_hears_at_once_why_it_is_told_no_more() {
     says(&mut hers, "port = 80");
     says(&mut own, "port = 80");
     scene.owner("members delete ann").done();
-    // Whoever may not read it any more is noticed when there is something to tell.
+    // Lost read access is detected at the next update.
     scene.owner("config set shop port=81").done();
     says(&mut hers, "note: no server serves shop any more (");
     says(&mut hers, "Who asks is not known");

@@ -11,7 +11,7 @@ fn scene() -> Scene {
     scene
 }
 
-/// What holds, without where it comes from.
+/// The effective values, without their origin.
 fn held(scene: &Scene, namespace: &str) -> Vec<Value> {
     let rows = scene.owner(&format!("config list {namespace} --json")).json();
     let mut rows = rows.as_array().expect("rows").clone();

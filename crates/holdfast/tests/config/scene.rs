@@ -70,7 +70,7 @@ impl Scene {
         path.display().to_string()
     }
 
-    /// Runs a line of the command line as somebody, with words split at blanks.
+    /// Runs a line of the command line as this user, with words split at blanks.
     pub fn says(&self, who: &str, line: &str) -> Said {
         self.run(who, &line.split(' ').collect::<Vec<_>>(), b"")
     }
@@ -94,7 +94,7 @@ impl Scene {
         self.begin_as(OWNER, name, words)
     }
 
-    /// The same as somebody else.
+    /// The same as another user.
     pub fn begin_as(&self, who: &str, name: &str, words: &[&str]) -> Process {
         Process::start(self.platform.dir(), name, &mut self.command(who, words)).expect("the program runs")
     }
@@ -123,7 +123,7 @@ impl Scene {
         command.envs(environment.iter().copied());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the program runs");
-        // Whoever does not read it has gone already.
+        // The child may have exited without reading it.
         let _unread = child.stdin.take().expect("piped").write_all(input);
         let output = child.wait_with_output().expect("it ends");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -129,7 +129,7 @@ fn fm_b_what_a_restored_log_does_not_know_runs_on_until_it_is_adopted() {
     for id in &ids(&before) {
         assert!(explained.contains(&format!("{id} (not known to this log)")), "{explained}");
     }
-    // Explained and not confirmed, or confirmed with a word that nobody gave: nothing changes.
+    // Explained and not confirmed, or confirmed with an invalid token: nothing changes.
     assert_eq!(scene.cli(&["cluster", "adopt", "--reason", "x"]).code, 5);
     assert_eq!(scene.cli(&["cluster", "adopt", "--reason", "x", "--confirm", "act_1"]).code, 5);
     meanwhile(3);

@@ -1,4 +1,4 @@
-//! Logs that somebody follows while releases come and go.
+//! Following logs across releases.
 
 use super::{SOON, Scene};
 use demo::{Process, wait_for};

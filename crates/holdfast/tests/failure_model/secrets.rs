@@ -84,7 +84,7 @@ fn fm_i1_a_rotation_that_stops_half_way_leaves_mixed_versions_shown_and_goes_on_
     scene.rotate_half_way("first", "second");
     scene.platform.start_server().expect("the server again");
     scene.platform.start_agent().expect("the agent again");
-    // Nobody asks for it.
+    // No rollout is requested.
     scene.both_find("API_KEY='second'\n");
     scene.converged();
 
@@ -142,7 +142,7 @@ fn fm_i2_secrets_that_cannot_be_had_hold_up_that_instance_by_name_and_nothing_el
     assert!(running.iter().any(|one| one.main() == other.main()), "the other runs on");
     scene.answered();
 
-    // With the right key everything mends itself, and nobody starts anything.
+    // With the right key everything recovers without a restart.
     fs::write(&own, right).expect("the right key");
     scene.both_find("API_KEY='first'\n");
     let row = scene.json(&["ps"]);
@@ -326,7 +326,7 @@ fn a_whole_run(scene: &mut Scene) {
         let hidden = scene.run(hidden);
         assert_eq!(hidden.code, 3, "not even an owner: {hidden:?}");
     }
-    // Whoever is shown them is the only one.
+    // Only the caller that reveals them sees them.
     let rescuer = scene.rescuer();
     assert_eq!(revealed(scene, &rescuer), [SECRETS[0], CONFIGURED[1]]);
     scene.run(&["cluster", "snapshot"]).executed().expect("a snapshot");
@@ -371,7 +371,7 @@ fn secrets_stay_home_through_a_whole_run() {
     scene.platform.stop().expect("an orderly end");
 }
 
-/// What somebody with the scope for it is shown of both kinds of secrets.
+/// Reveals both kinds of secrets with a token that has the scope.
 fn revealed(scene: &Scene, token: &str) -> [String; 2] {
     [
         &["secrets", "show", "API_KEY", "--app", "demo"][..],

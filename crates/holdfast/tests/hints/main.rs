@@ -109,7 +109,7 @@ impl Scene {
         Self { platform, path, work, _dir: dir }
     }
 
-    /// Runs a line by a shell, as whoever types it. What it said on both streams; if it failed, as an error.
+    /// Runs a line in a shell as this user. Returns both output streams, as an error if it failed.
     fn run(&self, who: &str, line: &str, input: &str) -> Result<String, String> {
         let contexts = self.platform.dir();
         let context =

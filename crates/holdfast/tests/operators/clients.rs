@@ -1,7 +1,7 @@
 //! CFG9: clients of configuration while servers are killed, all of them in the end, and when they are back.
 //!
-//! The client of Rust, the one of Python, and the command line follow one namespace at three servers. Every
-//! write is a number: whoever follows has to be told each of them once and in order.
+//! The client of Rust, the one of Python, and the command line follow one namespace at three servers. Every write is a
+//! number: every client must get each of them once and in order.
 
 use crate::scene::{SOON, Scene, fresh, said};
 use api::{

@@ -570,7 +570,7 @@ fn fm_o5_a_connection_cut_anywhere_never_makes_a_wrong_verdict() {
 #[test]
 fn fm_o5_a_connection_that_is_never_made_is_not_executed() {
     let (scene, image) = scene();
-    // Refused at once: nobody listens. Never answered: the queue of who listens is full.
+    // Refused at once: nothing listens. Never answered: the listener's backlog is full.
     let refused = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = refused.local_addr().expect("bound");
     drop(refused);
@@ -607,7 +607,7 @@ fn fm_o5_a_connection_that_is_never_made_is_not_executed() {
     assert!(problem.detail.contains("an earlier sending"), "{said:?}");
 }
 
-/// Somebody who listens and takes nobody, with no room left.
+/// A listener with a full backlog that never accepts.
 struct Full {
     address: SocketAddr,
     _listener: std::net::TcpListener,

@@ -35,7 +35,7 @@ fn terminal() -> (OwnedFd, OwnedFd) {
     // SAFETY: both places are integers of this function, and nothing else is asked for.
     let opened = unsafe { libc::openpty(&mut near, &mut far, none, none.cast(), none.cast()) };
     assert_eq!(opened, 0, "a terminal");
-    // SAFETY: both were just opened and belong to nobody else.
+    // SAFETY: both were just opened and have no other owner.
     unsafe { (OwnedFd::from_raw_fd(near), OwnedFd::from_raw_fd(far)) }
 }
 
@@ -61,7 +61,7 @@ impl Seat {
         let to = Arc::clone(&shown);
         let screen = std::thread::spawn(move || {
             let mut piece = [0; 1024];
-            // Whoever has written last has hung up.
+            // The last writer has closed the terminal.
             while let Ok(count @ 1..) = screen.read(&mut piece) {
                 to.lock().expect("no panic").push_str(&String::from_utf8_lossy(&piece[..count]));
             }
@@ -142,7 +142,7 @@ fn fm_o7_whoever_is_interrupted_at_a_question_has_done_nothing() {
     assert_eq!(proxy.writes(), Vec::<String>::new(), "nothing but explanations were asked for");
     assert_eq!(scene.caused(0), before);
     assert!(scene.has_member(0, "ghost") && !scene.state(0, id).is_final);
-    // And whoever says yes has it done.
+    // Confirming executes it.
     let mut seat = remove(&scene, &proxy, id);
     seat.shows("Type yes to");
     seat.types("yes\n");

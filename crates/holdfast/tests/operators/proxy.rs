@@ -27,7 +27,7 @@ pub enum Place {
     Head(u32),
     /// In its body.
     Body(u32),
-    /// The request is whole, and nobody waits for the answer.
+    /// The request is sent completely, and the response is not awaited.
     Sent,
     /// The server has answered, and nothing of that is passed on.
     Done,
@@ -44,7 +44,7 @@ pub enum Place {
 pub enum How {
     Reset,
     Finish,
-    /// Nothing more comes, until whoever waits gives up.
+    /// Nothing more is sent until the client times out.
     Silence,
 }
 
@@ -80,7 +80,7 @@ struct Book {
     begun: bool,
 }
 
-/// A proxy for one server. Nobody is taken any more when it is dropped.
+/// A proxy for one server. It stops accepting when dropped.
 pub struct Proxy {
     pub url: String,
     book: Arc<Mutex<Book>>,
@@ -243,7 +243,7 @@ async fn pass(
     Ok(())
 }
 
-/// One request and its answer, as if nobody were between.
+/// Passes one request and its response through unchanged.
 async fn through(mut client: Client, to: SocketAddr, asked: &Message) -> std::io::Result<()> {
     let mut server = TcpStream::connect(to).await?;
     server.write_all(&asked.bytes).await?;
@@ -255,7 +255,7 @@ async fn through(mut client: Client, to: SocketAddr, asked: &Message) -> std::io
 async fn end(mut streams: Vec<&mut TcpStream>, how: How) {
     if how == How::Silence {
         let first = streams.remove(0);
-        // Until whoever waits gives up; nobody hears of the other end either.
+        // Until the client times out; neither side learns of the other's close.
         let mut nowhere = tokio::io::sink();
         tokio::time::timeout(SILENCE, tokio::io::copy(first, &mut nowhere)).await.ok();
         return;

@@ -158,7 +158,7 @@ fn fm_o1_a_client_that_dies_before_it_sends_leaves_nothing() {
         let shown = scene.cli(&["requests", "show", &id.to_string(), "--server", &scene.url(0)]);
         assert_eq!(shown.code, 7, "not seen so far: {shown:?}");
     }
-    // Whoever wants it gives the same command again.
+    // The user runs the same command again.
     for line in [&create, &remove] {
         scene.cli(&words(line)).executed().expect("done now");
     }
@@ -239,7 +239,7 @@ fn fm_o3_a_client_that_dies_waiting_leaves_what_the_log_says() {
     let lines =
         [(write, create(write, &proxy.url)), (act, remove("ghost", act, &proxy.url, &["--confirm", &token]))];
     for (id, line) in &lines {
-        // The server stands still with the verdict in its hands; whoever asked is gone when it goes on.
+        // The server is paused before it responds; the client is gone when it resumes.
         scene.arm_to_stop(0, WriteDurable);
         let mut child = scene.begin(&words(line), None);
         scene.stopped_at(0);
@@ -251,7 +251,7 @@ fn fm_o3_a_client_that_dies_waiting_leaves_what_the_log_says() {
     }
     assert_eq!(proxy.writes().len(), 2);
     shows(&scene, 0, "ghost", Truth::Executed);
-    // One that dies with the outcome in its hands has told nobody, and it is there.
+    // The server dies before it responds, and the write is durable.
     let id = fresh();
     scene.dies_at(&words(&create(id, &proxy.url)), CallAnswered);
     assert_eq!(scene.verdict(0, id), RequestVerdict::Executed);
@@ -394,7 +394,7 @@ fn fm_o7_an_invalid_request_is_rejected_and_an_abandoned_one_leaves_nothing() {
         assert_eq!((said.code, outcome(&said).as_str()), (2, "not_executed"), "{line:?}: {said:?}");
     }
     assert_eq!(proxy.heard(), Vec::<String>::new());
-    // What only the server can tell is refused with the reason, and corrected by nobody.
+    // Input that only the server can check is refused with the reason, never corrected.
     for (line, code) in [
         (&["scale", "web=3", "--app", "nobody"][..], 4),
         (&["cluster", "remove", "nobody", "--reason", "sold"], 4),

@@ -335,7 +335,7 @@ impl Scene {
         kinds
     }
 
-    /// Voids a request that nobody has seen, which makes it certain; true if that was so.
+    /// Voids an unseen request, which settles its outcome. Returns whether it was unseen.
     pub fn void(&self, at: usize, id: RequestId) -> bool {
         let said = self.cli(&["requests", "void", &id.to_string(), "--server", &self.url(at)]);
         let state = self.state(at, id);

@@ -182,7 +182,7 @@ fn fm_b_a_lost_data_directory_is_restored_to_the_end_and_to_a_moment_before() {
     scene.write("early");
     let token = seal(&scene);
     let early = scene.backup("data");
-    // The second backup is made while somebody writes.
+    // The second backup is made while a client writes.
     let mut writing = writer(&scene);
     wait_for("writes", SOON, || {
         (scene.events("data").len() as u64 > number(&early, "event") + 3).then_some(())

@@ -91,7 +91,7 @@ impl Rotation {
     }
 }
 
-/// Somebody is not let in, so often.
+/// Makes this many denied requests.
 fn denied(cluster: &Cluster, times: usize) {
     let headers = [("authorization", "Bearer hf_guessed")];
     let call = wire::Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };

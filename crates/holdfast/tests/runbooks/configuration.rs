@@ -116,7 +116,7 @@ fn the_page_about_a_suspended_webhook() {
     cluster.serve_with(&["--webhook-allow", "10.77.0.0/24", "--webhook-again", "1ms"]);
     cluster.found(&[]);
     let machine = cluster.host(1);
-    // Nobody listens there yet.
+    // Nothing listens there yet.
     let url = format!("http://{}:8000/hook", machine.address());
     says(&cluster, "config namespaces create shop");
     says(&cluster, &format!("webhooks create chat {url} --event config"));

@@ -44,7 +44,7 @@ fn the_page_about_a_full_disk() {
     looked.expect("told");
     let refused = write(&cluster, 1);
     assert!(refused.words.starts_with("507 storage_full"), "{refused:?}");
-    // With not one byte left it cannot be written down that somebody confirmed.
+    // On a completely full disk the confirmation cannot be recorded.
     page.walk("full", &At(&cluster, 1), &words);
     ease(&disk, 512 << 10);
     page.walk("handover", &At(&cluster, 1), &words);
@@ -241,7 +241,7 @@ fn the_page_about_an_audit_that_cannot_be_written() {
     assert!(Path::new(&aside).join("journal").exists());
 }
 
-/// Somebody is not let in.
+/// Makes a denied request.
 fn denied(cluster: &Cluster) {
     let headers = [("authorization", "Bearer hf_guessed")];
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };

@@ -159,7 +159,7 @@ fn the_agent(site: &mut Site) {
     assert!(!left.stdout.contains("spare"), "{left:?}");
 }
 
-/// Nobody takes the output that the agent is to send.
+/// The agent's log receiver is down.
 fn a_receiver_of_logs(site: &mut Site) {
     let mut page = Page::read("logs-not-delivered");
     let [port] = free_ports().expect("a port");
@@ -340,7 +340,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Whoever still has a file open on it is being ended.
+        // Processes with open files on it are being stopped.
         let _ = Command::new("umount").arg("-l").arg(&self.0).stderr(std::process::Stdio::null()).status();
     }
 }
@@ -350,7 +350,7 @@ fn a_full_host(site: &Site, disk: &SmallDisk) {
     let data = site.data(Role::Agent);
     let words = [("DATA", data.as_str()), ("NODE", "agent")];
     wait_for("the agent to say so", SOON, || {
-        // It makes room first, by dropping images that nobody uses: that is filled up as well.
+        // It first frees space by removing unused images, so fill that too.
         disk.fill();
         let nodes = site.platform.cli(&["nodes", "list"]).ok()?.stdout;
         nodes.contains("disk_full").then_some(())

@@ -12,7 +12,7 @@ fn another_server_of_the_cluster_is_asked_when_the_first_is_gone() {
     assert_eq!(said.code, 0, "{}", said.err);
     assert!(said.out.contains("event 42 (scale.set)"), "{}", said.out);
     assert_eq!((first.writes().len(), second.writes().len()), (1, 0), "sent once, and to the first");
-    // Nobody knows: the commands mean the same servers.
+    // No server knows the outcome: the suggested commands name the same servers.
     let second = losing(state("not_seen", false, None, None, None));
     let both = format!("{},{}", first.url, second.url);
     let said = scale(&both);

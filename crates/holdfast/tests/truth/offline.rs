@@ -5,7 +5,7 @@ use rt::{Disk, RealDisk};
 use server::{Ended, Entry, Journal};
 use std::path::Path;
 
-/// No server is asked: nobody listens there.
+/// No server is contacted: nothing listens there.
 const NOWHERE: &str = "http://127.0.0.1:9";
 
 fn member(dir: &Path) {

@@ -289,7 +289,7 @@ pub fn refuses_a_snapshot_of_the_future(log: &dyn Log) {
     assert!(matches!(refused, Err(SnapshotError::Ahead { at, head }) if at == id(2) && head == id(1)));
 }
 
-/// A snapshot that takes its time stops nobody.
+/// A slow snapshot does not block appends.
 pub fn appends_while_a_snapshot_is_written(log: Arc<dyn Log>) {
     append(&*log, 0, batch(["1"]));
     let (tell_begun, begun) = std::sync::mpsc::sync_channel(1);

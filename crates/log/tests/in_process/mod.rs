@@ -45,7 +45,7 @@ pub fn soon<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 #[derive(Default)]
 pub struct Board {
     members: Mutex<BTreeMap<NodeId, ClusterLog>>,
-    /// Whom nothing reaches, and who reaches nobody.
+    /// Partitioned nodes.
     cut: Mutex<BTreeSet<NodeId>>,
     /// No answer of this member arrives once it has an entry of a term after this one.
     mute: Mutex<Option<(NodeId, Term)>>,
@@ -58,7 +58,7 @@ impl Board {
         self.members.lock().expect("no panics").insert(log.node(), log);
     }
 
-    /// Nobody reaches it any more.
+    /// Makes it unreachable.
     pub fn ends(&self, node: NodeId) -> ClusterLog {
         self.members.lock().expect("no panics").remove(&node).expect("it runs")
     }
@@ -95,7 +95,7 @@ impl Board {
         }
     }
 
-    /// Nobody hears this one, and it hears nobody.
+    /// Partitions this node in both directions.
     pub fn cut(&self, node: NodeId) {
         self.cut.lock().expect("no panics").insert(node);
     }

@@ -118,8 +118,8 @@ async fn a_viewer_changes_nothing_and_sees_nothing_of_the_server() {
     let head = world.core.head().event;
     // What everybody may do for itself is tried with people, who have something of their own.
     let is_own = |path: &str| path.starts_with("/v1/whoami/") || path == routes::LOGOUT.path();
-    // Whoever reads configuration says what it has of it, and each namespace says who reviews its changes:
-    // the domain judges that.
+    // Any reader of configuration may report its release, and each namespace names its reviewers: the domain checks
+    // these.
     let is_judged_later = |path: &str| {
         [
             routes::CONFIG_CLIENTS.path(),

@@ -119,7 +119,7 @@ async fn a_deploy_after_the_explanation_makes_it_stale_and_is_named() {
         );
         assert_eq!(world.core.head().event, head, "nothing was done");
     }
-    // What is placed meanwhile is not what anybody decided.
+    // Instances placed meanwhile by the planner do not invalidate the confirmation.
     let explained = explain(&world, ENV).await.expect("explained");
     world.place(ONE).await;
     confirm(&world, ENV, &explained.token).await.expect("nothing that was shown has changed");

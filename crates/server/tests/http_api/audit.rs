@@ -34,7 +34,7 @@ fn of(rows: &[AuditRow], kind: AuditType) -> Vec<&AuditRow> {
     rows.iter().filter(|row| row.kind == kind).collect()
 }
 
-/// Sends a write whose image nobody names, and hangs up.
+/// Sends a write whose image is not resolved, and disconnects.
 async fn hang_up(world: &World, id: types::RequestId) {
     let body = serde_json::to_string(&shop("registry.test/silent:1")).expect("JSON");
     let head = format!(

@@ -1,5 +1,5 @@
-//! A test issuer: an OpenID provider that says it is one and does what no real one would. It knows one
-//! client and asks nobody who they are; the test says so.
+//! A fake OpenID provider that can misbehave. It knows one client and authenticates no one; the test supplies the
+//! identity.
 
 use axum::{
     Json, Router,
@@ -165,7 +165,7 @@ impl Issuer {
         }
     }
 
-    /// Somebody logs in who was sent to this place: the query with which they are sent back.
+    /// Logs in a user who was redirected to this URL. Returns the query of the redirect back.
     pub fn logs_in(&self, place: &str, subject: &str) -> String {
         let place = Url::parse(place).expect("a URL");
         let asked = |name| said(place.query().expect("a query"), name).unwrap_or_default();
@@ -255,7 +255,7 @@ impl Inner {
     }
 }
 
-/// More than anybody should read, without making it first.
+/// An oversized response, generated lazily.
 fn endless() -> Response {
     let pieces = futures_util::stream::repeat_with(|| Ok::<_, std::io::Error>(vec![b' '; 64 << 10]));
     ([(header::CONTENT_TYPE, "application/json")], Body::from_stream(pieces)).into_response()

@@ -103,7 +103,7 @@ impl Scene {
         Sent { cookie: set.split(';').next().expect("a pair").to_owned(), place }
     }
 
-    /// A login that is turned away before anybody is sent anywhere.
+    /// A login that is refused before the redirect.
     async fn begin_in_vain(&self) -> Seen {
         seen(self.get("/login/corp").send().await.expect("an answer")).await
     }
@@ -113,7 +113,7 @@ impl Scene {
         seen(request.header("cookie", cookie).send().await.expect("an answer")).await
     }
 
-    /// A whole login of somebody.
+    /// A complete login of this subject.
     async fn log_in(&self, subject: &str) -> Seen {
         let sent = self.begin().await;
         let query = self.issuer.logs_in(&sent.place, subject);
@@ -321,7 +321,7 @@ async fn what_was_opened_ends_with_the_link_and_the_member_and_nothing_else_open
     owner.order(routes::MEMBER_REMOVE, &[&name("ann")], world.id()).await.expect("removed");
     scene.back(&sent.cookie, &query).await.is_refused_as(Code::LoginUnlinked);
     assert_eq!(scene.status_of(&session).await, 401);
-    // Somebody else gets the name; the identity is not theirs.
+    // Another user gets the name, but not the identity.
     scene.add("ann", None).await;
     scene.log_in(SUBJECT).await.is_refused_as(Code::LoginUnlinked);
 }

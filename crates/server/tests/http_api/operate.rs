@@ -70,11 +70,11 @@ async fn figures_are_lines_that_prometheus_reads() {
     ] {
         assert!(text.contains(&format!("\n{line}\n")), "{line}: {text}");
     }
-    // An agent and an edge on one node, an agent on the other; nobody has been heard of.
+    // An agent and an edge on one node, an agent on the other; none has made contact yet.
     assert_eq!(text.matches("\nholdfast_lease_age_seconds{").count(), 3, "{text}");
 }
 
-/// Whoever asks for anything at all makes the page no longer than the table of routes allows.
+/// Arbitrary requests add no metric lines beyond those of the declared routes.
 #[tokio::test]
 async fn no_request_makes_lines_of_its_own() {
     let world = World::start().await;
@@ -124,7 +124,7 @@ async fn every_path_of_the_contract_has_a_handler() {
     let world = World::start().await;
     for path in routes::ALL.iter().map(|operation| operation.path) {
         let response = world.bare("OPTIONS", path).send().await.expect("an answer");
-        // A path that nobody mounted is not found; one that is mounted says what it takes.
+        // An unmounted path is not found; a mounted one names its allowed methods.
         assert_eq!(response.status(), 405, "{path}");
         let allow = response.headers()["allow"].to_str().expect("text").to_owned();
         for method in allow.split(", ") {

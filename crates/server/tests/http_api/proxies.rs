@@ -1,4 +1,4 @@
-//! Streams through a reverse proxy that nobody has prepared for them: Debian's nginx, with `proxy_pass` and nothing else.
+//! Streams through an untuned reverse proxy: Debian's nginx, with `proxy_pass` and nothing else.
 
 use crate::{
     logs::{ask, attend},

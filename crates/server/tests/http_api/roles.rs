@@ -66,8 +66,8 @@ async fn each_role_gets_in_where_the_page_says_and_nowhere_else() {
     for (role, secret) in &secrets {
         let may = of_column(role.as_str());
         for (method, path, url) in everything("main") {
-            // What is one's own is nobody's with a token that belongs to no person: tried with people. What is
-            // revealed takes a scope besides: tried with secrets.
+            // Personal operations need a user's token and are tested with users. Revealing also needs a scope and is
+            // tested with secrets.
             let is_tried_elsewhere = path.starts_with("/v1/whoami/") || path.ends_with("/reveal");
             if !may.contains(&(method.clone(), path.to_owned())) || is_tried_elsewhere {
                 continue;

@@ -31,7 +31,7 @@ fn key(text: &str) -> SecretKey {
     text.parse().expect("a name")
 }
 
-/// A file with master keys that nobody else may read.
+/// A file with master keys that only its owner may read.
 fn key_file(dir: &Path, lines: &[&str]) -> PathBuf {
     use std::os::unix::fs::PermissionsExt as _;
     let path = dir.join("master.key");
@@ -332,7 +332,7 @@ async fn without_the_right_master_key_nothing_opens_and_the_problem_names_both()
     for (env, key) in world.core.state().secrets.keys() {
         fresh.open(env, key).await.expect("the old key is not needed, also after a restart");
     }
-    // Somebody puts another in its place instead of in front of it: the server still knows the one before.
+    // The key is replaced instead of prepended: the server still knows the previous one.
     key_file(dir.path(), &KEYS[..1]);
     assert_eq!(world.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated").anew, 2);
     let given = world.node(NODE_ONE).secrets(env, 1).await.expect("opens");
@@ -369,7 +369,7 @@ async fn a_master_key_that_is_put_beside_a_running_server_ends_its_complaint() {
         reason.is_some_and(|why| why.contains("no secret opens here"))
     };
     assert!(complains().await);
-    // Nor does anything else that is wrong hide it: whoever takes the old key away goes by this.
+    // Other problems do not hide it either: operators rely on it to remove the old key.
     world.log.hold();
     let ann = Command::User(UserCommand::Add {
         org: ORG,
@@ -398,7 +398,7 @@ fn secret(at: &str, value: Json) -> EditBody {
     EditBody { put: PutBody::Set(body), ..config::set(at, Json::Null) }
 }
 
-/// What somebody with the scope for it is shown.
+/// Reveals a secret with a token that has the scope.
 async fn shown(world: &World, at: &str, named: &str) -> Option<String> {
     let reader = service(world, &["secrets:reveal"]).await;
     let (org, namespace) = (main_org(), path(at));

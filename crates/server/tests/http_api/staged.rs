@@ -153,7 +153,7 @@ async fn clients_say_what_they_have_and_are_told_what_they_are_to_have() {
         .write(routes::CONFIG_ROLLOUT_WRITE, of, world.id(), &staged("new", "canary"))
         .await
         .expect("written");
-    // Whoever may read says what it has.
+    // Any reader may report its release.
     let heard = viewer
         .post(routes::CONFIG_CLIENT_HEARD, of, &word("canary", EventId::new(1), 1, None))
         .await
@@ -256,7 +256,7 @@ async fn a_node_is_one_client_and_goes_by_its_own_name() {
     assert_eq!(refused.expect_err("nothing of it runs there").code(), Some(Code::NotFound));
 }
 
-/// Somebody that watches a namespace.
+/// A watcher of a namespace.
 struct Watcher<'w> {
     client: Client,
     of: PathParams<'w>,
@@ -327,7 +327,7 @@ async fn each_client_watches_its_own_release_and_a_stage_is_news_to_those_that_i
     assert_eq!(canary.told().await.as_deref(), Some("new"));
 }
 
-/// Looks until it is so.
+/// Polls until the condition is true.
 async fn until<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> T {
     for _ in 0..3000 {
         if let Some(found) = look().await {

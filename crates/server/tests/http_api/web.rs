@@ -496,7 +496,7 @@ async fn a_form_is_shown_exactly_to_those_whose_role_the_api_lets_send_it() {
     for (role, visitor, offered) in &shown {
         let page = visitor.page("/").await;
         let csrf = page.split("name=\"csrf\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
-        // What is named is not there, so that nothing is done whoever sends it.
+        // The target does not exist, so nothing is executed for any caller.
         let id = world.id().to_string();
         let places = ["app", "env", "node", "id", "name"].map(|place| (place, "none"));
         let fields = [&places[..], &[("request_id", &id)]].concat();
@@ -626,7 +626,7 @@ async fn a_browser_has_one_session_whatever_it_logs_in_with() {
     assert_eq!(without.status(), StatusCode::FORBIDDEN);
     let with = apply().header(api::routes::CSRF, &csrf).send().await.expect("an answer");
     assert_eq!(with.status(), StatusCode::OK);
-    // No other server's page logs anybody out.
+    // A cross-site request cannot log a user out.
     let foreign = world.bare("POST", "/logout").header("sec-fetch-site", "cross-site");
     let foreign = foreign.header("content-type", "application/x-www-form-urlencoded").body("csrf=");
     let foreign = foreign.send().await.expect("an answer");

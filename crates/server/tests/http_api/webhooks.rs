@@ -27,7 +27,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use types::{DurationMs, EventId, Name, NamespacePath};
 
-/// Somebody else's server.
+/// An external webhook receiver.
 #[derive(Clone)]
 struct Receiver {
     address: SocketAddr,

@@ -68,7 +68,7 @@ impl Drop for World {
 pub struct Registry {
     pub off: AtomicBool,
     pub asked: AtomicUsize,
-    /// While a test holds this, nobody is answered.
+    /// While a test holds this lock, no request is answered.
     pub silent: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -192,7 +192,7 @@ impl World {
         Self::journaled(options, None).await
     }
 
-    /// One whose history of configuration stands still: it has met a write in a namespace that nobody has made.
+    /// A server whose configuration history view is stuck on a write to a namespace that does not exist.
     pub async fn without_history() -> Self {
         let (namespace, by) = (NamespaceId::from_u128(1), Who::Platform);
         let written = ConfigEvent::Written { namespace, by, release: 1, edits: Vec::new(), note: "".into() };

@@ -380,7 +380,7 @@ async fn a_write_whose_token_dies_before_it_is_decided_is_not_let_in() {
     let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
     let (client, token) =
         (world.client(&made.result.secret.expect("a secret")), made.result.token.expect("a token"));
-    // It is let in, and then waits for a registry until nobody would let it in any more.
+    // It is authorized, then waits for a registry until it has lost that authorization.
     let silent = world.registry.silent.clone().lock_owned().await;
     let (id, asked) = (world.id(), world.registry.asked.load(Ordering::SeqCst));
     let late = tokio::spawn(async move {

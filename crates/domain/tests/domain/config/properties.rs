@@ -1,6 +1,5 @@
-//! `published_as_approved`: whatever is written, approved, rejected, scheduled, rolled back, asked for and given
-//! up, by whoever comes and goes, in any order: nothing is published that was not approved as it stands, but by a
-//! break-glass, which says so.
+//! `published_as_approved`: under any sequence of writes, reviews, schedules, rollbacks, rule changes and user changes,
+//! only content approved as it stands is published, except by a recorded break-glass.
 
 use super::{Desk, confirmed, key, set, value};
 use crate::world::name;
@@ -95,7 +94,7 @@ enum Act {
         who: u8,
         back: bool,
     },
-    /// Somebody goes, and somebody else has the place.
+    /// A user is removed and replaced by another.
     Replace {
         who: u8,
     },
@@ -255,7 +254,7 @@ enum Mistake {
     ApprovalsKept,
     /// What a release moves is taken along to it, approvals and all.
     BasesFollow,
-    /// Whoever edits a change is none of its writers.
+    /// Editors of a change are not counted as its authors.
     WritersForgotten,
 }
 
@@ -448,7 +447,7 @@ impl Run {
         let events = self.desk.world.ok(Command::User(UserCommand::Add { org, name: called, role, hash }));
         let Event::PersonAdded { person, .. } = events[0] else { panic!("{events:?}") };
         self.people[usize::from(who)] = person;
-        // Whoever is named is named by who it is now.
+        // Names in the rules resolve to the current users.
         self.rule(self.oracle.rules.clone());
     }
 

@@ -75,7 +75,7 @@ fn what_a_token_of_nobody_wrote_two_members_approve() {
     let short = refusal(desk.step(ann, change, ChangeStep::Publish));
     assert_eq!(short, ConfigRefusal::TooFewApprovals { needed: 2, has: 1 });
     desk.approve(bob, change).expect("approved");
-    // Whoever wrote it with the token may be one of them, so two others are not there yet.
+    // One approver may hold the author's token, so two independent approvals are not proven yet.
     desk.set_namespace(shop, Settings { approvals: Some(2), ..reviewed() });
     let short = refusal(desk.step(ann, change, ChangeStep::Publish));
     assert_eq!(short, ConfigRefusal::TooFewApprovals { needed: 3, has: 2 });
@@ -96,7 +96,7 @@ fn nobody_approves_what_they_wrote_with_whatever_they_come() {
     for writer in [ann, bob] {
         assert!(matches!(refusal(desk.approve(writer, change)), ConfigRefusal::OwnChange { .. }));
     }
-    // A token of a person is that person; one of nobody is no pair of eyes.
+    // A personal token counts as its user; a token without a user does not count.
     let own = token(&mut desk, 9, Holder::Person(ann));
     let service = token(&mut desk, 8, Holder::Service([].into()));
     for (token, code) in [(own, "cannot"), (service, "belongs to none")] {
@@ -194,11 +194,11 @@ fn rights_are_those_of_the_moment() {
     let short = refusal(desk.step(ann, change, ChangeStep::Publish));
     assert_eq!(short, ConfigRefusal::TooFewApprovals { needed: 2, has: 1 });
     desk.approve(ann, change).expect("a second one");
-    // Whoever is no reviewer any more has not approved.
+    // Approvals of former reviewers do not count.
     desk.world.ok(Command::User(UserCommand::Set { person: bob, role: Some(Role::Viewer), hash: None }));
     let short = refusal(desk.step(ann, change, ChangeStep::Publish));
     assert_eq!(short, ConfigRefusal::TooFewApprovals { needed: 2, has: 1 });
-    // Named people review whatever their role is, and nobody else does.
+    // Only the named users review, whatever their role is.
     let reviewers = Some(Reviewers { roles: [].into(), people: [bob].into() });
     desk.set_namespace(shop, Settings { reviewers, ..reviewed() });
     assert_eq!(refusal(desk.step(ann, change, ChangeStep::Publish)).code(), "not_a_reviewer");
@@ -287,7 +287,7 @@ fn where_nobodys_approval_is_asked_a_submitted_change_is_approved() {
     let change = desk.draft(cid, shop, &[set("a", "1")]);
     desk.step(cid, change, ChangeStep::Submit).expect("submitted");
     assert_eq!(desk.change(change).stage, Stage::Approved);
-    // Whoever may write here directly may publish as well.
+    // A user who may write directly may also publish.
     desk.step(cid, change, ChangeStep::Publish).expect("published");
     let other = approved_by_nobody(&mut desk, shop);
     desk.write(shop, &[set("a", "7")]).expect("written");
@@ -390,7 +390,7 @@ fn whoever_lifts_the_rules_of_reviews_is_seen() {
         (Settings { reviewers: review(&[cid]), ..said() }, false),
         (Settings { four_eyes: Some(false), ..said() }, true),
         (Settings { approvals: Some(1), ..said() }, false),
-        // Now whoever reviews approves what they wrote.
+        // Now reviewers can approve their own changes.
         (Settings { reviewers: review(&[bob, cid]), ..said() }, true),
         (Settings { reviewers: review(&[bob]), ..said() }, false),
     ]

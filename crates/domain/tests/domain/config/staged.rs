@@ -1,4 +1,4 @@
-//! Releases that go out in stages: whoever reads gets all of one or nothing of it.
+//! Staged rollouts: a reader gets all of a release or none of it.
 
 use super::{Desk, confirmed, key, refusal, reviewed, set};
 use crate::world::{crashed, manifest};
@@ -368,7 +368,7 @@ fn a_node_is_not_well_when_an_instance_that_reads_the_release_goes_down() {
     let why = watcher.paused().expect("it is paused");
     let down = "one: web of shop/prod was ready and is down: exited";
     assert_eq!(why, format!("1 of 1 clients that have it are not well, as {down}"));
-    // Somebody has looked: what was down before is not the fault of what goes on now.
+    // After a manual step, earlier failures do not count against the rollout.
     watcher.wait(1);
     let (ann, shop) = (watcher.desk.ann, watcher.shop);
     watcher.desk.rollout(ann, shop, RolloutStep::Resume).expect("goes on");
@@ -535,7 +535,7 @@ impl Run {
         self.desk.world.state.config.namespaces[&self.places[nth]].release
     }
 
-    /// Everybody reads one whole release, and nobody goes back.
+    /// Every client reads one whole release and never goes back.
     fn check(&mut self, nth: usize) {
         let goes_out = self.desk.world.state.config.rollout(self.places[nth]).is_some();
         let [.., newest] = &self.told[nth].releases[..] else { unreachable!("there is one") };

@@ -71,7 +71,7 @@ fn a_reviewer_who_is_no_writer_approves_and_publishes_and_edits_nothing() {
     desk.step(ann, change, ChangeStep::Submit).expect("submitted");
     desk.approve(bob, change).expect("approved");
     desk.step(bob, change, ChangeStep::Publish).expect("published");
-    // Whoever breaks the glass does not have to write there, either.
+    // Break-glass does not require being a writer either.
     let change = desk.draft(ann, shop, &[set("a", "2")]);
     let shown = Content::of_change(&desk.world.state, change);
     let glass = ChangeStep::BreakGlass { shown, confirmed: confirmed("fire") };
@@ -108,7 +108,7 @@ fn a_writer_is_who_it_is_when_it_writes() {
         let edits = vec![set("a", text)];
         Command::Config(ConfigCommand::Write { namespace: shop, edits, note: "".into() })
     };
-    // A member's token is that member only if it may as much; that of a program is nobody who is named.
+    // A personal token counts as its user only if it has the same permissions; a program's token matches no named user.
     let tokens = [
         (Holder::Person(bob), Role::Operator, true),
         (Holder::Person(bob), Role::Developer, false),

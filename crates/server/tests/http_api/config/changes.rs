@@ -82,7 +82,7 @@ async fn what_is_approved_is_what_was_looked_at_by_somebody_who_may() {
         let refused = problem(desk.approve(outsider, change).await);
         assert_eq!(refused.code, Code::NotAReviewer, "{refused:?}");
     }
-    // The first owner's token belongs to nobody, so it is no second pair of eyes.
+    // The first owner's token belongs to no user, so it does not count for four eyes.
     let (main, id) = (org(), || desk.world.id());
     let nobody =
         problem(desk.world.owner().write(routes::CHANGE_APPROVE, &[&main, &change], id(), &first).await);
@@ -135,7 +135,7 @@ async fn a_named_member_reviews_whatever_its_role_is() {
     desk.approve("vic", change).await.expect("approved");
     assert!(desk.as_("vic").rows_with(routes::CHANGES, &[&org()], &mine).await.expect("rows").is_empty());
     desk.publish("vic", change).await.expect("published");
-    // And nobody else who only looks takes part.
+    // Other read-only users cannot take part.
     desk.settings("shop/prod", reviewed()).await;
     let change = desk.submitted("cid", vec![set("b", "1")]).await;
     let (main, said) = (org(), CommentRequest { text: "hello".into() });
@@ -146,7 +146,7 @@ async fn a_named_member_reviews_whatever_its_role_is() {
     let at = path("shop/prod");
     let refused = problem(vic.write(routes::DRAFT, &[&main, &at], desk.world.id(), &request).await);
     assert_eq!(refused.code, Code::Forbidden, "{refused:?}");
-    // Where values are written directly, whoever only looks publishes nothing either.
+    // Read-only users cannot publish where direct writes are allowed, either.
     let open =
         Settings { direct: Some(true), approvals: Some(0), four_eyes: Some(false), ..Settings::default() };
     desk.settings("shop/prod", open).await;

@@ -70,7 +70,7 @@ impl Desk {
         desk
     }
 
-    /// One whose attempts are written down, and whose namespace `shop/prod` asks for a review by somebody else.
+    /// A server with an audit log, whose namespace `shop/prod` requires review by another user.
     pub async fn new() -> Self {
         let desk = Self::over(World::audited(&rt::SimDisk::new(1)).await).await;
         desk.namespace("shop", Settings::default()).await;
@@ -175,7 +175,7 @@ pub fn drafted(receipt: &Receipt) -> ChangeId {
     event.subject.parse().expect("the id of a change")
 }
 
-/// One approval, by somebody else whose role lets it.
+/// One approval by another user with a permitted role.
 pub fn reviewed() -> Settings {
     let reviewers = Some(Reviewers::by_role());
     let (direct, approvals, four_eyes) = (Some(false), Some(1), Some(true));

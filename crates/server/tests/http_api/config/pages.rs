@@ -1,5 +1,5 @@
-//! Configuration on the web page, without a browser: what each page shows, what its forms do, and that it says
-//! why somebody cannot take a step.
+//! Configuration on the web page, without a browser: what each page shows, what its forms do, and that it says why a
+//! user cannot take a step.
 
 use super::desk::{Desk, org, path, reviewed, set};
 use crate::{
@@ -14,7 +14,7 @@ use domain::config::Settings;
 use reqwest::StatusCode;
 use types::ChangeId;
 
-/// What keeps somebody from each step of a change.
+/// Why a user cannot take each step of a change.
 async fn steps(desk: &Desk, called: &str, change: ChangeId) -> Vec<(String, Option<String>)> {
     let view = desk.as_(called).change(&org(), change).await.expect("a change");
     view.open_steps.into_iter().map(|OpenStepRow { step, why_not }| (step, why_not)).collect()
@@ -24,7 +24,7 @@ fn names(steps: &[(String, Option<String>)]) -> Vec<&str> {
     steps.iter().map(|(step, _)| step.as_str()).collect()
 }
 
-/// What keeps somebody from one of them.
+/// The reason for one of the steps.
 fn why<'s>(steps: &'s [(String, Option<String>)], step: &str) -> Option<&'s str> {
     steps.iter().find(|(name, _)| name == step).expect("it is open").1.as_deref()
 }

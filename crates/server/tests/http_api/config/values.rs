@@ -188,7 +188,7 @@ async fn a_namespace_is_read_as_one_document() {
     let (status, none) = problem(call(&world, "GET", at).header("accept", "text/csv")).await;
     assert_eq!((status, none.code), (406, Code::NotAcceptable));
     assert!(none.hint.is_some_and(|hint| hint.contains("dotenv")));
-    // A write above is seen by whoever inherits, also with the tag that it had.
+    // A write to a parent is visible in inheriting namespaces, even to a request with the old ETag.
     let tag = good(call(&world, "GET", at)).await.headers()["etag"].clone();
     write(&world, "shop", vec![set("db.pool", json!(6))]).await.expect("written");
     good(call(&world, "GET", at).header("if-none-match", tag)).await;

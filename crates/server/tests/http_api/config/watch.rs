@@ -1,4 +1,4 @@
-//! Watches: every change once and in order, wherever a reader goes on, and nobody held up by another.
+//! Watches: every change once and in order, wherever a reader resumes, and no reader blocks another.
 
 use crate::world::*;
 use api::{
