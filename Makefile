@@ -1,4 +1,4 @@
-# The two commands of a new user are `make demo` and `make test`; the others are for whoever changes things.
+# The two commands of a new user are `make demo` and `make test`; the others are for developers.
 # Programs that need root (containers, network namespaces) are run through sudo when you are not root.
 
 SHELL := /bin/bash

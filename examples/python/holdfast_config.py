@@ -12,7 +12,7 @@ It asks one server after the other, resumes at any of them after the last event 
 last good copy on disk, in the form that other clients of Holdfast keep it in (docs/configuration.md). What
 is read goes on to be answered when no server does.
 
-As a program it prints what holds and then each change, a line of JSON each:
+As a program it prints the current values and then each change, a line of JSON each:
 
     HOLDFAST_TOKEN=... python3 holdfast_config.py --server URL,URL --cache-dir DIR shop/prod
 """
@@ -408,7 +408,7 @@ class Config:
 
 
 def main():
-    """Prints what holds and then each change."""
+    """Prints the current values and then each change."""
     parser = argparse.ArgumentParser(description="Prints configuration as it changes.")
     parser.add_argument("--server", default=os.environ.get("HOLDFAST_SERVER", "http://127.0.0.1:7070"))
     parser.add_argument("--org", default=os.environ.get("HOLDFAST_ORG", "main"))
@@ -433,7 +433,7 @@ def main():
                     on_change=lambda event, changed, gone: say(event=event, set=changed, gone=gone))
     if config.source:
         say(event=config.event, source=config.source, age=config.age, set=config.all(), gone=[])
-    # Whoever stops it by a signal ends it in order, too: servers are told.
+    # A signal also stops it cleanly and notifies the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     try:
         config.run()

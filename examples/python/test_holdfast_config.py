@@ -125,7 +125,7 @@ class Following(unittest.TestCase):
         self.assertEqual(config.get("n"), 2)
 
     def test_what_is_known_grows_old_after_the_end(self):
-        """It is live only while somebody listens."""
+        """It is live only while it has a listener."""
         config, _ = self.follow(Fake(2))
         self.assertTrue(config.wait(20))
         config.stop()
@@ -155,7 +155,7 @@ class Following(unittest.TestCase):
         self.assertEqual(config.all(), {"motd": "hello", "key": None, "own": {"value": 1, "x": 2}})
 
     def test_as_a_program_it_says_why_there_is_nothing(self):
-        """A wrong token, and a fingerprint that nobody looks at."""
+        """A wrong token, and an unchecked fingerprint."""
         def run(server):
             program = os.path.join(HERE, "holdfast_config.py")
             command = [sys.executable, "-B", program, "--server", server, "shop"]

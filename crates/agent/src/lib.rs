@@ -1,8 +1,8 @@
 //! The host agent: it runs the instances of its plan, also without the control plane.
 //!
 //! A plan is stored on disk before it is applied. The reconciler compares it with the instances on the machine. Each
-//! instance has a supervisor, which starts, probes, restarts and stops it. Changes are reported to the control plane by way
-//! of a durable journal.
+//! instance has a supervisor, which starts, probes, restarts and stops it. Changes are reported to the control plane
+//! through a durable journal.
 //!
 //! Instances are containers of `runc`, each with a monitor (`conmon`). They keep running when the agent ends, and the next
 //! agent with the same data directory adopts them. After a reboot the agent starts them again from the stored plan.

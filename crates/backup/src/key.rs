@@ -37,7 +37,7 @@ pub enum KeyError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The system error.
         #[source]
         source: io::Error,
     },
@@ -52,7 +52,7 @@ pub enum KeyError {
     Command {
         /// The program.
         command: String,
-        /// What became of it.
+        /// How it failed.
         why: String,
     },
     /// What was read is no key.

@@ -91,7 +91,7 @@ pub enum RestoreError {
     Scratch {
         /// It.
         dir: PathBuf,
-        /// What the system said.
+        /// The system error.
         #[source]
         source: io::Error,
     },

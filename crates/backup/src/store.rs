@@ -34,7 +34,7 @@ pub enum OpenStoreError {
     Directory {
         /// It.
         dir: PathBuf,
-        /// What the system said.
+        /// The system error.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
@@ -174,7 +174,7 @@ pub enum ObjectError {
         store: String,
         /// Which.
         object: String,
-        /// What it said.
+        /// The store's error.
         #[source]
         source: Box<object_store::Error>,
     },

@@ -71,7 +71,7 @@ pub(crate) fn read(
     Ok(Document { values, ..Document::default() })
 }
 
-/// A value as servers tell it: of a secret, that there is one.
+/// A value as servers send it: for a secret, only that it exists.
 fn row(key: ConfigKey, told: Annotated, namespace: &NamespacePath) -> ValueRow {
     let kind = told.kind.unwrap_or_else(|| formats::kind(&told.value));
     ValueRow {

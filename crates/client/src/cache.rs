@@ -4,10 +4,10 @@
 //!   holdfast-config 1 <SHA-256 of all that follows this line, in digits>
 //!   {"org":…,"namespace":…,"prefix":…,"log":…,"epoch":…,"event":…,"release":…,"confirmed":…,"values":[…]}
 //! ```
-//! `confirmed` is when a server last said that it holds, in milliseconds since 1970; a value is as the API
-//! shows it. Clients in other languages may read and write the same. Invariants:
+//! `confirmed` is when a server last confirmed it, in milliseconds since 1970; a value is as the API shows it. Clients
+//! in other languages may read and write the same. Invariants:
 //!
-//! - the file is replaced in one step and is for its owner only: a crash leaves the copy before it.
+//! - the file is replaced atomically and readable only by its owner: a crash leaves the previous copy.
 //! - a file that is damaged, or is of another namespace, is put aside under another name and never used.
 //! - of several programs on one copy one writes it; the others read it and keep theirs in memory.
 
@@ -80,13 +80,13 @@ impl Of {
 }
 
 impl Cache {
-    /// The copy of this in a directory, which is made if need be.
+    /// The cache in this directory, which is created if necessary.
     pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, of: Of) -> Result<Self, DiskError> {
         disk.create_dir(dir)?;
         Ok(Self { disk, path: dir.join(of.file()), of, lock: None })
     }
 
-    /// What was kept last, if it is whole and of this.
+    /// The last stored copy, if it is intact and of this namespace.
     pub(crate) fn load(&mut self) -> Result<Found, DiskError> {
         let size = match self.disk.open_read(&self.path) {
             Ok(file) => file.size()?,
@@ -110,7 +110,7 @@ impl Cache {
         let mut name = self.path.file_name().expect("a copy has a name").to_os_string();
         name.push(".bad");
         let aside = self.path.with_file_name(name);
-        // Another program that has the lock writes it anew; this one only must not use it.
+        // If another program has the lock, it rewrites the file; this one just must not use it.
         let moved = self.take_lock() && self.disk.rename(&self.path, &aside).is_ok();
         let kept = if moved { format!("; it is kept as {}", aside.display()) } else { String::new() };
         tracing::warn!("the copy of configuration {} is not used: {why}{kept}", self.path.display());
@@ -142,7 +142,7 @@ impl Cache {
         Ok((Document { log: log.into(), epoch, event, release, values }, confirmed))
     }
 
-    /// Keeps this copy. False: another program keeps it.
+    /// Stores this copy. Returns false if another program holds the lock.
     pub(crate) fn store(&mut self, document: &Document, confirmed: Timestamp) -> Result<bool, DiskError> {
         if !self.take_lock() {
             return Ok(false);

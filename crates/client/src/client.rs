@@ -32,24 +32,24 @@ pub struct Settings {
     pub namespace: NamespacePath,
     /// Only keys that begin with this.
     pub prefix: Option<String>,
-    /// What this client is called while releases go out in stages: one of a kind, and the same after a restart.
+    /// The client id for staged rollouts: unique, and stable across restarts.
     pub client: Option<ClientId>,
-    /// Whether servers are to miss it: one that falls silent while it has a release that goes out in stages is not
-    /// well then. It says so itself when [`Client::run`] is told to end. Not for what may end at any time.
+    /// Whether servers should expect further heartbeats: a client that goes silent during a rollout then counts as
+    /// unhealthy. [`Client::run`] withdraws this at shutdown. Do not set it for programs that may exit at any time.
     pub stays: bool,
-    /// For how long it says nothing of itself at first, unless something is wrong: what was said before a restart
-    /// stands until then.
+    /// The delay before the first heartbeat, unless something is wrong. The heartbeat from before a restart stays valid
+    /// meanwhile.
     pub quiet: DurationMs,
     /// The directory for copies; without one they are in memory only.
     pub cache: Option<PathBuf>,
     /// Values for the very first start; see [`crate::BootstrapError`] for what can be wrong with it.
     pub bootstrap: Option<PathBuf>,
-    /// For how long no server may have confirmed the values before they are stale.
+    /// The time without a server's confirmation after which the values are stale.
     pub stale_after: DurationMs,
 }
 
 impl Settings {
-    /// Those of a client that keeps its copy in memory only.
+    /// Settings for a client with an in-memory cache only.
     pub fn new(org: Name, namespace: NamespacePath) -> Self {
         Self {
             org,
@@ -65,7 +65,7 @@ impl Settings {
     }
 }
 
-/// The doors through which a client touches the world.
+/// The client's access to the outside world, replaceable in tests.
 #[derive(Clone, Debug)]
 pub struct Doors {
     /// Where copies are kept.
@@ -105,8 +105,8 @@ impl Client {
     /// Reads the last good copy or, if there is none, the bootstrap file. Blocks on the disk; asks no server.
     ///
     /// # Errors
-    /// There is no copy, and the bootstrap file is none. A directory for copies that cannot be used is no
-    /// error: without one, values are kept in memory only, and a warning says so.
+    /// There is no cached copy, and the bootstrap file is invalid. An unusable cache directory is only a warning:
+    /// values are then kept in memory.
     pub fn open(
         settings: Settings,
         servers: Vec<Arc<dyn Server>>,
@@ -122,7 +122,7 @@ impl Client {
                 if let Some(Err(error)) = bootstrap {
                     tracing::warn!(%error, "there is a copy, so it is not needed now");
                 }
-                // A clock that was set back makes nothing fresher than it is.
+                // A clock that was set back must not make the values look fresher.
                 (document, Source::Cached { since: confirmed.min(now) }, confirmed.min(now))
             }
             (Found::Nothing, Some(bootstrap)) => (bootstrap?, Source::Bootstrap, now),
@@ -174,21 +174,21 @@ impl Client {
         Ok((client, config))
     }
 
-    /// The same, calling this with each change. It must be quick: nothing else is taken meanwhile.
+    /// Sets a callback for each change. It must be quick, because it blocks further updates.
     #[must_use]
     pub fn on_change(mut self, call: impl FnMut(&Change) + Send + 'static) -> Self {
         self.follower.publisher.on_change = Some(Box::new(call));
         self
     }
 
-    /// The same, calling this when the values become stale, and when they are fresh again.
+    /// Sets a callback for when the values become stale or fresh again.
     #[must_use]
     pub fn on_freshness(mut self, call: impl FnMut(Freshness) + Send + 'static) -> Self {
         self.staleness_monitor.call = Some(Box::new(call));
         self
     }
 
-    /// Keeps what is known up to date until told to end. Readers go on to be answered after it.
+    /// Keeps the values up to date until shutdown. Reads still work afterwards.
     pub async fn run(self, shutdown: CancellationToken) {
         let Self { mut follower, mut cache_writer, mut staleness_monitor, mut heartbeat } = self;
         let work = async {
@@ -200,7 +200,7 @@ impl Client {
             }
         };
         tokio::select! {
-            // NumberedChange to end, it begins nothing else.
+            // After shutdown is requested, nothing else starts.
             biased;
             () = shutdown.cancelled() => {}
             () = work => {}
@@ -233,7 +233,7 @@ struct CacheWriter {
     cache: Option<Arc<Mutex<Cache>>>,
     known: watch::Receiver<Known>,
     clock: Arc<dyn Clock>,
-    /// What is on disk, and when it was last known to hold.
+    /// What is on disk, and when it was last confirmed.
     kept: (Arc<str>, (Epoch, EventId), Timestamp),
 }
 
@@ -248,7 +248,7 @@ impl CacheWriter {
         }
     }
 
-    /// Writes what is known, if it is not what is on disk or has been confirmed since by this much.
+    /// Writes the values if they differ from the disk's, or were confirmed this much later.
     async fn keep(&mut self, note: DurationMs) {
         let (Some(cache), known) = (&self.cache, self.known.borrow_and_update().clone()) else { return };
         if matches!(known.source, Source::Bootstrap | Source::Nothing) {
@@ -289,7 +289,7 @@ struct StalenessMonitor {
 impl StalenessMonitor {
     async fn run(&mut self) {
         let (mut seen, mut told) = (self.known.subscribe(), Freshness::Fresh);
-        // A copy may be old at the start: that is news only if no server answers soon.
+        // A cached copy may be old at startup: report that only if no server responds soon.
         let live = seen.wait_for(|known| known.source == Source::Live);
         let _late = timeout(limits::CONFIG_START.into(), live).await.is_err();
         loop {

@@ -1,17 +1,17 @@
-//! The values of a namespace as they are put together from news, and what differs between two moments.
+//! The values of a namespace, assembled from updates, and the differences between two states.
 
 use api::{ConfigNews, ValueRow};
 use std::{collections::BTreeMap, sync::Arc};
 use types::{ConfigKey, Epoch, EventId};
 
-/// Everything that holds in a namespace, or what of it a prefix lets through.
+/// The effective values of a namespace, optionally filtered by a prefix.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Document {
-    /// The identity of the log that its event is of; empty if no server has said.
+    /// The identity of the log that its event is of; empty if no server has sent one.
     pub log: Arc<str>,
     /// The epoch of its event.
     pub epoch: Epoch,
-    /// The event that it reflects; zero for what no server has told.
+    /// The event that it reflects; zero if the values did not come from a server.
     pub event: EventId,
     /// The namespace's own newest release then.
     pub release: u32,
@@ -46,11 +46,11 @@ pub struct KeyChange {
 pub(crate) struct OutOfDate;
 
 impl Document {
-    /// Takes news in, and says what they made different. Another log, or one that has lost its end, is told
-    /// from its beginning: everything that holds takes the place of what was known.
+    /// Applies an update and returns the change. Another log, or one that has lost its tail, sends a full snapshot,
+    /// which replaces all values.
     ///
     /// # Errors
-    /// They are of an earlier time, or go on from something that is not known here; nothing was taken.
+    /// The update is older than the document, or continues from an unknown state; nothing was applied.
     pub(crate) fn take(&mut self, news: ConfigNews) -> Result<Change, OutOfDate> {
         let mut keys = Vec::new();
         let is_other = !news.log.is_empty() && *news.log != *self.log;
@@ -58,7 +58,7 @@ impl Document {
         match news.whole {
             true if is_older => return Err(OutOfDate),
             false if is_other && self.event > EventId::ZERO => return Err(OutOfDate),
-            // A difference that was told before, by another server; all of it is in here.
+            // Another server has sent this update already.
             false if is_older => return Ok(self.change(keys)),
             _ => {}
         }
@@ -112,7 +112,7 @@ impl Document {
         self.change(keys)
     }
 
-    /// Becomes what a change says, which was told after what is here.
+    /// Applies a later change.
     pub(crate) fn follow(&mut self, change: &Change) {
         (self.event, self.release) = (change.event, change.release);
         for KeyChange { key, after, .. } in &change.keys {

@@ -1,4 +1,4 @@
-//! Keeps what is known up to date: asks one server after the other, and takes what they tell.
+//! Keeps the values up to date: tries one server after another, and applies their updates.
 //!
 //! Each connection begins with a page, which has all changes since the last one and also works where streams do not;
 //! then follow a stream of changes, or long polls.
@@ -28,7 +28,7 @@ pub(crate) struct Publisher {
     pub(crate) feed: broadcast::Sender<NumberedChange>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) on_change: Option<OnChange>,
-    /// News whose last part has not come yet.
+    /// An update whose last part has not arrived yet.
     pub(crate) begun: Option<ConfigNews>,
 }
 
@@ -70,7 +70,7 @@ impl From<OutOfDate> for FollowError {
     }
 }
 
-/// Whether a page waits for news.
+/// Whether a page request waits for updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
     No,
@@ -151,7 +151,7 @@ impl Publisher {
     /// ones.
     fn take_page(&mut self, page: ConfigNewsPage) -> Result<(), FollowError> {
         let (age, held) = (page.age_ms.map(DurationMs::from_ms), self.document());
-        // Its log may have been given up for the one that is known here, and it would be the last to hear of it.
+        // Its log may have been replaced by the one known here, and a partitioned server would not know.
         if age.is_some() && held.event > EventId::ZERO && *held.log != *page.log {
             return Err(FollowError::CutOff);
         }
@@ -197,7 +197,7 @@ impl Drop for Publisher {
 }
 
 impl Follower {
-    /// Goes on for as long as it is let.
+    /// Runs until it is dropped.
     pub(crate) async fn run(&mut self) {
         loop {
             match self.selector.next(Instant::now()) {
@@ -210,7 +210,7 @@ impl Follower {
                     let server = self.servers[place].name();
                     tracing::debug!(server, %lost, "configuration is not followed here any more");
                     self.failed_attempts += 1;
-                    // As a rule another one goes on at once, which is no news.
+                    // Usually another server takes over at once, which is not worth reporting.
                     if self.failed_attempts == self.servers.len() + 1 {
                         let namespace = &self.namespace;
                         tracing::warn!(%namespace, server, %lost, "no server tells of changes of configuration");
@@ -315,8 +315,8 @@ fn is_refusal(problem: &Problem) -> bool {
     problem.status < 500 && problem.code.exit_code() != 6
 }
 
-/// Whether a stream that is lost ever came through. One that was given up for its silence before a single
-/// comment came, or that was not opened though the server answers, did not.
+/// Whether a lost stream ever got through. It did not if it timed out before the first keep-alive, or failed to open
+/// although the server responds.
 fn was_let_through(brought: usize, lost: &FollowError, lasted: Duration) -> bool {
     let silence = Duration::from(limits::STREAM_SILENCE);
     let is_silent = (silence..silence + Duration::from(limits::STREAM_PING)).contains(&lasted);

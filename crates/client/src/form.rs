@@ -1,10 +1,10 @@
 //! Values as texts that programs read: one document of a namespace, or variables of an environment.
 //!
-//! The text of a secret is not told to clients. A document shows that there is one, as `null`; among variables
-//! and in TOML, which has no `null`, it is left out.
+//! The text of a secret is not sent to clients. A document shows that there is one, as `null`; among variables and in
+//! TOML, which has no `null`, it is left out.
 //!
-//! A document has each key as it is, so that every namespace can be one, and what is written can be read back: by a
-//! template, an import, a bootstrap file. With [`Keys::Levels`] it is the one that the API gives instead.
+//! A document keeps each key unchanged, so every namespace has one, and templates, imports and bootstrap files can read
+//! it back. With [`Keys::Levels`] it is the nested document of the API instead.
 
 use crate::document::Document;
 use api::{ValueRow, display::Side};
@@ -13,7 +13,7 @@ pub use formats::{Format, Unwritable, Written};
 use std::collections::BTreeMap;
 use types::ValueKind;
 
-/// What becomes of the slashes of keys in a document.
+/// How a document represents slashes in keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keys {
     /// They stay: `db/pool` is a field of the document.
@@ -42,7 +42,7 @@ pub fn json(document: &Document) -> Fields {
     document.values.iter().map(|(key, row)| (key.to_string(), row.value.clone())).collect()
 }
 
-/// The values that clients are told: all but secrets.
+/// The values that clients receive: all but secrets.
 fn told(document: &Document) -> Fields {
     let told = document.values.iter().filter(|(_, row)| row.kind != ValueKind::Secret);
     told.map(|(key, row)| (key.to_string(), row.value.clone())).collect()
@@ -53,7 +53,7 @@ fn for_variables(document: &Document) -> Fields {
     told.map(|(key, row)| (key.to_string(), dotenv::value(row.kind, &row.value))).collect()
 }
 
-/// A value as the bytes that it is, as a file of its own has them.
+/// The raw bytes of a value, as in its own file.
 pub fn bytes(row: &ValueRow) -> Vec<u8> {
     Side::from(row).bytes().into_owned()
 }

@@ -28,7 +28,7 @@ pub(crate) struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Goes on for as long as it is let.
+    /// Runs until it is dropped.
     pub(crate) async fn run(&mut self) {
         if self.client.is_none() || !self.is_live().await {
             return std::future::pending().await;
@@ -60,7 +60,7 @@ impl Heartbeat {
             None => trouble.is_none(),
         };
         if !is_heard {
-            // One that does not answer leaves time for the others.
+            // A server that does not respond must leave time for the others.
             let each = Duration::from(limits::CONFIG_FAREWELL) / self.servers.len().max(1) as u32;
             self.say(each).await;
         }
@@ -94,7 +94,7 @@ impl Heartbeat {
     }
 }
 
-/// The beginning of a text, as much of it as a server takes.
+/// Truncates a text to the length that servers accept.
 fn short(text: &str) -> String {
     text[..text.floor_char_boundary(limits::CONFIG_CLIENT_WORDS)].to_owned()
 }

@@ -37,5 +37,5 @@ pub use client::{Client, Doors, OpenError, Settings};
 pub use document::{Change, Document, KeyChange};
 pub use read::{Answer, ReadError};
 pub use server::{News, Remote, Server};
-/// What servers are asked with and what they tell, and what settings are made of.
+/// The types of requests, responses and settings.
 pub use {api, types};

@@ -28,7 +28,7 @@ pub enum ReadError {
     /// There is no such value.
     #[error("{0} has no value")]
     Missing(String),
-    /// The value is another than the program wants.
+    /// The value does not have the requested type.
     #[error("{key} is not what the program wants: {source}")]
     Unfit {
         /// Which key, or the beginning of several.
@@ -39,8 +39,8 @@ pub enum ReadError {
 }
 
 impl Known {
-    /// One value as the type that the program wants. Binary values are base64, and a secret is `null`. Text that is a
-    /// number is one for a program that wants one: `0.50` is kept as text so that it stays as it was written.
+    /// One value as the requested type. Binary values are base64, and a secret is `null`. Numeric text can be read as a
+    /// number: `0.50` is stored as text to keep its spelling.
     ///
     /// # Errors
     /// There is none, or it is something else.

@@ -1,4 +1,4 @@
-//! One server as a client of configuration sees it. Tests and nodes put others behind [`Server`].
+//! One server, as a configuration client sees it. Tests and nodes have their own implementations of [`Server`].
 
 use api::{Client, ClientError, ClientWord, ConfigNews, ConfigNewsPage, WatchQuery, routes};
 use async_trait::async_trait;
@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream::BoxStream};
 use std::{fmt, sync::Arc};
 use types::{Name, NamespacePath};
 
-/// News as they come, until the stream is lost.
+/// A stream of updates, until the connection is lost.
 pub type News = BoxStream<'static, Result<ConfigNews, ClientError>>;
 
 /// What is asked of a server.
@@ -15,14 +15,14 @@ pub trait Server: Send + Sync + fmt::Debug + 'static {
     /// What it is called, for people.
     fn name(&self) -> String;
 
-    /// What has changed since an event, or everything that holds; waits for news if the query says so. It fails
-    /// by itself where nothing comes: how long all of it takes is not bounded.
+    /// The changes since an event, or all values; waits for an update if the query asks for it. It times out on
+    /// silence, but its total duration is unbounded.
     async fn page(&self, query: &WatchQuery) -> Result<ConfigNewsPage, ClientError>;
 
     /// The same as it comes.
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError>;
 
-    /// Hears which release this client has, and how it is. One that does not care is told in vain.
+    /// Reports this client's release and health. Implementations may ignore it.
     async fn say(&self, _word: &ClientWord) -> Result<(), ClientError> {
         Ok(())
     }

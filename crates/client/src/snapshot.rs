@@ -13,10 +13,9 @@ use types::{DurationMs, Timestamp};
 /// Where an answer comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A server that would tell of any change.
+    /// A connected server that sends every change.
     Live,
-    /// The last good copy, or what a server tells that is cut off from the others: it held at this time, and no
-    /// server has confirmed it since.
+    /// The last good copy, or the values of a partitioned server: current at this time, and not confirmed since.
     Cached {
         /// When; [`Timestamp::ZERO`] if that is not known.
         since: Timestamp,
@@ -39,26 +38,26 @@ impl std::fmt::Display for Source {
     }
 }
 
-/// Whether what is known is as new as it has to be.
+/// Whether the values are fresh enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
     /// It is.
     Fresh,
-    /// No server has confirmed it for longer than it may be.
+    /// No server has confirmed them within the allowed time.
     Stale {
         /// When one last did; for a client that never reached one, when it began.
         since: Timestamp,
     },
 }
 
-/// Why the last server that was asked gave nothing.
+/// Why the last request to a server failed.
 #[derive(Clone, Debug)]
 pub struct Trouble {
     /// Which server.
     pub server: String,
-    /// What it said, or what came of asking it.
+    /// The server's response, or the connection error.
     pub why: String,
-    /// What it said, if it said no: it was reached, and asking again as before will not help.
+    /// The server's refusal, if any. Repeating the same request will not help.
     pub refusal: Option<Box<api::Problem>>,
 }
 
@@ -77,7 +76,7 @@ pub struct Known {
     pub source: Source,
     /// Whether they are as new as they have to be.
     pub freshness: Freshness,
-    /// Why no server tells of changes now, if none does.
+    /// Why no server is sending updates, if none is.
     pub trouble: Option<Arc<Trouble>>,
     /// When the client began, or a server last confirmed the values.
     pub(crate) confirmed: Timestamp,
@@ -86,8 +85,8 @@ pub struct Known {
 }
 
 impl Known {
-    /// How long ago a server last confirmed the values: not at all while one does, and unknown for what
-    /// none has ever told, or only one that did not know how old they were.
+    /// The time since a server last confirmed the values: zero while connected, and unknown if no server has confirmed
+    /// them with a known age.
     pub fn age(&self, now: Timestamp) -> Option<DurationMs> {
         match self.source {
             Source::Live => Some(DurationMs::from_ms(0)),
@@ -97,14 +96,14 @@ impl Known {
     }
 }
 
-/// A change with its number, as it goes to those who listen.
+/// A change with its sequence number, as subscribers get it.
 pub(crate) type NumberedChange = (u64, Arc<Change>);
 
-/// The handle of a client: everybody who reads has one. It goes on to answer when the client has ended.
+/// A reader's handle to a client. It still answers after the client has ended.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) known: watch::Receiver<Known>,
-    /// Only to subscribe by: weak, so that those who listen notice when the client ends.
+    /// Only for subscribing. Weak, so that subscribers notice when the client ends.
     pub(crate) feed: broadcast::WeakSender<NumberedChange>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) trouble: Arc<watch::Sender<Option<String>>>,
@@ -126,21 +125,21 @@ impl Config {
         self.wait_until(|known| known.source != Source::Nothing).await
     }
 
-    /// Waits until what is known is as wanted. `None`: the client ended before.
+    /// Waits until the condition is true. `None`: the client ended first.
     pub async fn wait_until(&self, wanted: impl FnMut(&Known) -> bool) -> Option<Known> {
         self.known.clone().wait_for(wanted).await.ok().map(|known| known.clone())
     }
 
-    /// Waits for a part of a span, by chance, and gives what is known then. All that follow a namespace hear of a change
-    /// at one moment: who has to do something for it that hurts a little does it after this, and not all do it at once.
+    /// Waits for a random part of `spread`, and returns the values then. All clients get a change at once, so use this
+    /// before a disruptive reaction.
     pub async fn settle(&self, spread: DurationMs, random: &dyn Random) -> Known {
         let part = random.u128() % (u128::from(spread.as_ms()) + 1);
         tokio::time::sleep(Duration::from_millis(part as u64)).await;
         self.known()
     }
 
-    /// Says to the servers what is wrong since the newest release, or that nothing is: one that goes out in
-    /// stages is paused if too many clients are unwell. Only a client with a name is heard.
+    /// Reports a problem with the newest release to the servers, or clears it. A rollout pauses if too many clients are
+    /// unhealthy. Needs a client id.
     pub fn say(&self, trouble: Option<&str>) {
         self.trouble.send_if_modified(|said| {
             let is_new = said.as_deref() != trouble;
@@ -151,13 +150,13 @@ impl Config {
 
     /// Every change from now on.
     pub fn changes(&self) -> Changes {
-        // Subscribed first: what is told between the two is known by its number, and skipped.
+        // Subscribe first: a change that arrives in between is recognized by its number and skipped.
         let feed = self.feed.upgrade().map(|feed| feed.subscribe());
         let known = self.known();
         Changes { step: known.step, held: (*known.document).clone(), known: self.known.clone(), feed }
     }
 
-    /// Whether the values are as new as they have to be: now, and whenever that changes.
+    /// The freshness of the values: now, and whenever it changes.
     pub fn freshness(&self) -> impl Stream<Item = Freshness> + Send + use<> {
         let begin = (self.known.clone(), None);
         futures_util::stream::unfold(begin, |(mut known, told)| async move {
@@ -172,13 +171,13 @@ impl Config {
 pub struct Changes {
     known: watch::Receiver<Known>,
     feed: Option<broadcast::Receiver<NumberedChange>>,
-    /// What all that was told so far comes to.
+    /// The result of all changes returned so far.
     held: Document,
     step: u64,
 }
 
 impl Changes {
-    /// The values that all changes told so far come to; before the first, those that there were already.
+    /// The values after all changes returned so far; initially, those at subscription.
     pub fn document(&self) -> &Document {
         &self.held
     }
@@ -195,7 +194,7 @@ impl Changes {
                     return Some(change);
                 }
                 Err(RecvError::Lagged(_)) => {
-                    // What is known holds all that was missed, and some that is still in the queue.
+                    // The current values include all missed changes, and some that are still queued.
                     let known = self.known.borrow().clone();
                     let change = known.document.since(&self.held);
                     (self.step, self.held) = (known.step, (*known.document).clone());

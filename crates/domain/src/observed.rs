@@ -1,4 +1,4 @@
-//! What servers know beside the log: leases of nodes, and which plans they act on. Not events.
+//! State outside the log: leases of nodes, and which plans they act on. Not events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,20 +9,20 @@ use types::{
     plan::{Listening, Reason},
 };
 
-/// What servers know beside the log: leases and acknowledgements. Not events.
+/// State outside the log: leases and acknowledgements. Not events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// When this server began to observe.
     pub since: Timestamp,
     /// The ports that this server itself listens on.
     pub listens: BTreeSet<u16>,
-    /// Those that developers choose from for routes, as this server was told.
+    /// The port range for developers' routes, as configured on this server.
     pub route_ports: PortRange,
     /// Every node it has heard of since.
     pub nodes: BTreeMap<NodeId, NodeStatus>,
 }
 
-/// What was heard of one node, by role.
+/// The last known status of one node, by role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
     /// From its agent.
@@ -44,9 +44,9 @@ pub struct RoleStatus {
     pub pressure: Option<Reason>,
     /// What runs there.
     pub running: BTreeSet<InstanceId>,
-    /// What people should know of what runs there. Planners do not look at it.
+    /// Notes on its running instances, for users. Planners ignore them.
     pub notes: Arc<BTreeMap<InstanceId, Vec<String>>>,
-    /// What connections are still open to though the plan has left it out.
+    /// Instances that left the plan and still have open connections.
     pub draining: BTreeSet<InstanceId>,
     /// Ports of its machine that are listened on.
     pub ports: Arc<Listening>,

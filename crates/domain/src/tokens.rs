@@ -103,8 +103,8 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
     if token.dead {
         return Ok(done(Vec::new(), "already revoked"));
     }
-    // One that ends by itself counts as well: over HTTP every token does, and a first token that
-    // could never be revoked would be worse than an org whose last owner has to renew in time.
+    // An expiring token counts too: all tokens created over HTTP expire, and an irrevocable first token would be worse
+    // than having to renew in time.
     let last = |org| opens_as_owner(token, org, context.now) && owners(state, org, context.now) < 2;
     if token.org.is_some_and(last) {
         return Err(Rejection::LastOwner);

@@ -65,8 +65,8 @@ pub struct GivenUp {
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum WebhookEvent {
-    /// It hears of these kinds of events, or families of them, or of all; in this part of the tree, or
-    /// everywhere. Its first key has the number 1.
+    /// It receives these kinds or families of events, or all; for this subtree, or everywhere. Its first key has the
+    /// number 1.
     Created {
         webhook: WebhookId,
         org: OrgId,
@@ -76,7 +76,7 @@ pub enum WebhookEvent {
         kinds: Vec<Arc<str>>,
         below: Option<NamespacePath>,
     },
-    /// What it hears is signed with another key from now on.
+    /// Its messages are signed with another key from now on.
     KeyChanged { webhook: WebhookId, by: Who, key: u32 },
     /// A test: this event itself is sent.
     Tested { webhook: WebhookId, by: Who },
@@ -84,7 +84,7 @@ pub enum WebhookEvent {
     Served { webhook: WebhookId, delivered: Vec<EventId>, given_up: Vec<GivenUp> },
     /// Only the oldest missed event is sent, now and then, until it arrives or a user retries.
     Suspended { webhook: WebhookId, why: Arc<str> },
-    /// What was given up waits again, and it is suspended no more. By itself it goes on with what it missed.
+    /// Failed events are queued again, and the suspension ends. An automatic retry queues only the missed ones.
     Retried { webhook: WebhookId, by: Who },
     /// It gets nothing any more.
     Deleted { webhook: WebhookId, by: Who },
@@ -161,7 +161,7 @@ pub struct Webhook {
     pub name: Name,
     /// Where it is.
     pub url: Arc<str>,
-    /// Kinds of events that it hears of, or families of them; all if none are named.
+    /// The kinds or families of events that it receives; all if empty.
     pub kinds: Vec<Arc<str>>,
     /// The part of the tree that it hears of.
     pub below: Option<NamespacePath>,
@@ -177,7 +177,7 @@ pub struct Webhook {
     pub forgotten: u64,
     /// How many it got.
     pub delivered: u64,
-    /// The last of them, and when that was written down.
+    /// The last of them, and when it was recorded.
     pub last: Option<(EventId, Timestamp)>,
     /// Why it is only tried now and then.
     pub suspended: Option<Arc<str>>,
@@ -190,7 +190,7 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// Whether it wants to hear of something in its org.
+    /// Whether it subscribes to this event of its org.
     fn wants(&self, path: &NamespacePath, kind: &str) -> bool {
         let is_one = |wanted: &Arc<str>| match kind.strip_prefix(&**wanted) {
             Some(rest) => rest.is_empty() || rest.starts_with('.'),
@@ -211,7 +211,7 @@ impl Webhook {
         }
     }
 
-    /// What was given up since something arrived, the oldest first.
+    /// The events given up since the last delivery, oldest first.
     pub fn missed(&self) -> impl Iterator<Item = &GivenUp> {
         let before = self.given_up.len().saturating_sub(self.in_a_row as usize);
         self.given_up.values().skip(before)
@@ -508,8 +508,7 @@ fn create_channel(
     Ok(one_event(WebhookEvent::ChannelCreated { webhook, org, by, name, url, alerts, channel }, summary))
 }
 
-/// What was served is written down once, and only of what waits; one that gives nothing but trouble is
-/// suspended in the same batch.
+/// Records deliveries once, and only of pending events. A webhook that keeps failing is suspended in the same batch.
 fn serve(
     found: &Webhook,
     webhook: WebhookId,

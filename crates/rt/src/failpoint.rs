@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! promotion.told 3        the third answer of a voter kills
-//! handover.caught_up stop the process stands still there until somebody has it go on
+//! handover.caught_up stop the process stops there until it gets SIGCONT
 //! ```
 //!
 //! The `fail` crate does not fit: it has no action that kills, its points are unchecked strings, and it reads its

@@ -3,7 +3,7 @@
 //! ```text
 //!   ready tasks ──(dice)──► poll one ──► those it woke become ready, in the order of their numbers
 //!        ▲                                                            │
-//!        └── tokio's paused clock jumps to the next timer ◄── nobody is ready
+//!        └── tokio's paused clock jumps to the next timer ◄── no task is ready
 //! ```
 //!
 //! Which task runs next depends on the seed and on the *set* of tasks that are ready, never on the order in which they

@@ -528,7 +528,7 @@ async fn fold_and_begin(
     }
 }
 
-/// Stores the secret of the first owner token until it is handed over, so that a crash cannot lock everybody out.
+/// Stores the secret of the first owner token until it is handed over, so that a crash cannot lock out all users.
 const OWNER_FILE: &str = "owner-token";
 
 fn kept_secret(dir: &Path) -> Option<Secret> {

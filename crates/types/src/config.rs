@@ -68,7 +68,7 @@ fn client(text: &str) -> Result<(), Wrong> {
 }
 
 checked_text!(
-    /** Who reads configuration, as it calls itself: `web-7f3a`, one of a kind. */
+    /** The unique name that a configuration client gives itself: `web-7f3a`. */
     ClientId, "client id", client
 );
 

@@ -46,9 +46,9 @@ macro_rules! counter {
     };
 }
 
-counter!(/** The place of an event in the one order: 1, 2, 3, … without gaps. 0 is before the first. */ EventId);
-counter!(/** Who has authority, counted: opened by one committed entry, never lowered. */ Epoch);
-counter!(/** The age of a plan: the id of the last event that changed it. */ Generation);
+counter!(/** The sequence number of an event: 1, 2, 3, … without gaps. 0 is before the first. */ EventId);
+counter!(/** The number of a leadership period: opened by one committed entry, never lowered. */ Epoch);
+counter!(/** The version of a plan: the id of the last event that changed it. */ Generation);
 counter!(/** A consensus term. A log on one disk keeps it at 1. */ Term);
 counter!(/** The place of an entry in the log. Entries carry zero or more events. */ Index);
 

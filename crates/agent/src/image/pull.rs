@@ -60,7 +60,7 @@ pub(crate) async fn pull(
     }
     let mut layers: Vec<Arc<Layer>> = chains.iter().map_while(|chain| store.layer(chain)).collect();
     let packed: u64 = manifest.layers.iter().skip(layers.len()).map(|layer| layer.size).sum();
-    // Checked before the download, which would be repeated in vain. The unpacked layers need even more.
+    // Checked before the download, which would be wasted. The unpacked layers need even more.
     if store.free().is_ok_and(|free| free.bytes() < packed) {
         return Err(PullError::Disk(std::io::ErrorKind::StorageFull.into()).for_layers(packed));
     }

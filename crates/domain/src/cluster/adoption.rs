@@ -1,9 +1,8 @@
 //! The history of plans: how their generations are counted, and which other logs were adopted.
 //!
 //! Invariants:
-//! - a generation is its event's number, and further ahead by as much as the last adoption lifted it:
-//!   above every plan that was adopted. So generations of one log never fall and never meet, and for a
-//!   node that comes over from another log they never fall either.
+//! - a generation is its event's number plus the offset of the last adoption, which puts it above every adopted plan.
+//!   So generations never decrease or repeat within a log, or for a node that comes from another log.
 //! - a plan is of this log if its event is here and was written in the epoch that its name says.
 
 use crate::{
@@ -62,7 +61,7 @@ pub enum ForeignReason {
     OtherLog,
     /// It is newer than this log.
     Ahead,
-    /// Its number is of another epoch here: the log lost what it reflects, and has grown since.
+    /// Its event has another epoch here: the log lost that event, and has grown since.
     Branch,
 }
 
@@ -181,7 +180,7 @@ impl State {
         let instances: Vec<InstanceId> = self.instances.keys().copied().collect();
         for id in instances {
             let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) else { continue };
-            // Agents have forgotten what the other history had confirmed, and count on from there.
+            // Agents have discarded the reports that the other log confirmed, and continue counting from there.
             instance.report = 0;
             let is_doubtful = match instance.state {
                 InstanceState::Allocated | InstanceState::Preparing => true,

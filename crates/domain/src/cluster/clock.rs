@@ -16,14 +16,14 @@ use imbl::OrdMap;
 use std::sync::Arc;
 use types::{DurationMs, RequestId, Timestamp, limits};
 
-/// Decides where the log's time and the horizon of requests go on. Only the platform itself asks, and only once: a log
-/// that is no more than a little ahead waits until clocks have caught up.
+/// Decides the corrected time and request horizon. Only the platform requests this, and only once: a log that is only
+/// slightly ahead waits for the clocks to catch up.
 pub(super) fn correct(state: &State, to: Timestamp, spent: &Spent, context: &Context) -> Decision {
     let (from, requests) = (state.at, &state.requests);
     if context.actor != Actor::System || from <= to.plus(limits::CLOCK_OFF) {
         return Decision::default();
     }
-    // What was forgotten since they were looked for is none of them.
+    // Verdicts forgotten since the ids were collected must not belong among them.
     let are_all = requests.horizon() == spent.horizon;
     let (ids, since) = match are_all {
         true => (spent.ids.clone(), spent.since),
@@ -61,7 +61,7 @@ impl State {
             },
         );
         each(&mut self.envs, |env: &Environment| env.last_failed > to, |env| env.last_failed = to);
-        // Whatever it was ready at, or fell at, it has been in its state since then at the latest.
+        // It has been in its current state since the corrected time at the latest.
         each(
             &mut self.instances,
             |instance: &Instance| instance.since > to,
@@ -81,7 +81,7 @@ impl State {
         self.backups.correct(to);
     }
 
-    /// A token that was to live for some time lives for as long, from now on.
+    /// A token keeps its lifetime, counted from now.
     fn correct_tokens(&mut self, to: Timestamp) {
         let is_late = |token: &Token| token.created > to && token.expires.is_some() && !token.dead;
         let late: Vec<_> =

@@ -17,18 +17,18 @@ pub struct NewMember {
     pub peer: String,
     /// The URL where people reach its API; empty if they cannot.
     pub api: String,
-    /// Whether it is to decide with the others, or only to read along.
+    /// Whether it is to be a voter rather than a learner.
     pub votes: bool,
 }
 
-/// Request ids whose verdicts were forgotten, though they were born after the time to which the log's is set back.
+/// Request ids whose verdicts were forgotten, although they are newer than the corrected time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spent {
     /// All that were born at `since` or later.
     pub ids: Vec<RequestId>,
     /// See `ids`.
     pub since: Timestamp,
-    /// Where the horizon of requests was when they were looked for.
+    /// The request horizon when they were collected.
     pub horizon: Timestamp,
 }
 

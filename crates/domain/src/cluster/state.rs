@@ -16,7 +16,7 @@ pub struct MemberState {
     pub peer: String,
     /// The URL where people reach its API; empty if they cannot.
     pub api: String,
-    /// Whether it decides with the others, or only reads along.
+    /// Whether it is a voter rather than a learner.
     pub votes: bool,
     /// The event that admitted it.
     pub admitted: EventId,

@@ -32,7 +32,7 @@ pub enum Expect {
 /// Where a namespace is to inherit from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Inherits {
-    /// The namespace of its path's front part; nowhere if it has none.
+    /// The parent path's namespace, if there is one.
     Front,
     /// This one.
     From(NamespaceId),
@@ -71,7 +71,7 @@ pub enum ConfigCommand {
     },
     /// Changes settings of a namespace.
     SetNamespace { namespace: NamespaceId, change: NamespaceChange },
-    /// Binds a JSON Schema, or none. One that breaks values wants a confirmation of what was shown. `expect` is as in
+    /// Sets or removes a JSON Schema. If existing values violate it, it needs a confirmation. `expect` is as in
     /// [`NamespaceChange`].
     SetSchema {
         namespace: NamespaceId,
@@ -79,7 +79,7 @@ pub enum ConfigCommand {
         expect: Option<Vec<EventId>>,
         forced: Option<(Content, Confirmed)>,
     },
-    /// With content it wants a confirmation.
+    /// Needs a confirmation unless the namespace is empty.
     DeleteNamespace { namespace: NamespaceId, shown: Content, confirmed: Option<Confirmed> },
     /// All or nothing, where direct writes are allowed.
     Write { namespace: NamespaceId, edits: Vec<Edit>, note: Arc<str> },
@@ -121,19 +121,19 @@ pub enum RolloutStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum ChangeStep {
-    /// `rebase` takes the versions that are there now as those that every edit was made on.
+    /// `rebase` bases all edits on the current versions.
     Edit { title: Option<Arc<str>>, edits: Vec<Edit>, drop: Vec<ConfigKey>, rebase: bool },
     /// Submits the change to reviewers.
     Submit,
     /// Comments on it.
     Comment { text: Arc<str> },
-    /// Of what was looked at: a revision, and the hash of its content.
+    /// Names the reviewed revision and its content hash.
     Approve { revision: u32, hash: [u8; 32] },
     /// Rejects it.
     Reject { revision: u32, reason: Arc<str> },
     /// Gives it up.
     Withdraw { reason: Arc<str> },
-    /// Sets when it is published; not at a set time any more, if none.
+    /// Sets the publication time, or cancels it.
     Schedule { at: Option<Timestamp> },
     /// Publishes it now.
     Publish,

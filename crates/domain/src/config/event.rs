@@ -66,21 +66,21 @@ pub struct Reviewers {
     pub people: BTreeSet<PersonId>,
 }
 
-/// What a namespace says about itself. What it leaves open is inherited. Events of format 1 end with this shape, so
-/// it stays: who writes came later, and has an event of its own.
+/// The own settings of a namespace; unset ones are inherited. Events of format 1 end with this shape, so it cannot
+/// change: writers were added later, with their own event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Whether values may be written without a change that was reviewed.
     pub direct: Option<bool>,
     /// How many approvals a change needs.
     pub approvals: Option<u8>,
-    /// Whether only members may approve, and never what they wrote themselves.
+    /// Whether only users may approve, and never their own changes.
     pub four_eyes: Option<bool>,
     /// Who approves and publishes.
     pub reviewers: Option<Reviewers>,
-    /// At most so many values.
+    /// The maximum number of values.
     pub entries: Option<u32>,
-    /// At most so many bytes of values.
+    /// The maximum total size of values.
     pub bytes: Option<ByteSize>,
 }
 
@@ -115,7 +115,7 @@ impl Settings {
     }
 }
 
-/// Where a change is in its life. The legal steps are in `state/config/change.rs`.
+/// The lifecycle stage of a change. The legal transitions are in `state/change.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
@@ -125,7 +125,7 @@ pub enum Stage {
     InReview,
     /// It has the approvals it needs, as it stands.
     Approved,
-    /// A reviewer said no; it can be edited and submitted again.
+    /// A reviewer rejected it; it can be edited and submitted again.
     Rejected,
     /// It is a release.
     Published,
@@ -214,7 +214,7 @@ pub enum ConfigEvent {
     Reopened { change: ChangeId, namespace: NamespaceId, release: u32, keys: Vec<ConfigKey> },
     /// A change was given up.
     Withdrawn { change: ChangeId, namespace: NamespaceId, by: Who, reason: Arc<str> },
-    /// It will be published then; never mind, if none.
+    /// Sets the publication time, or cancels it.
     Scheduled { change: ChangeId, namespace: NamespaceId, by: Who, at: Option<Timestamp> },
     /// Its time came and it could not be published.
     Suspended { change: ChangeId, namespace: NamespaceId, why: Arc<str> },

@@ -11,8 +11,8 @@
 //!
 //! `event.rs` has what is stored, `decide` the decisions, `state` the current values, `view.rs` the history.
 //!
-//! A value stands in the log once: in the event of the write, or of the draft or edit that proposed it.
-//! Publishing refers to it.
+//! A value is stored in the log once: in the event of the write, or of the draft or edit that proposed it. Publishing
+//! refers to it.
 
 mod command;
 mod content;

@@ -8,11 +8,11 @@ use types::NamespaceId;
 pub(crate) struct Rules {
     /// Where it inherits from.
     pub(crate) parent: Option<NamespaceId>,
-    /// Whether values may be written directly: unless it is said, where no review is asked for.
+    /// Whether values may be written directly. The default is yes if no review is required.
     pub(crate) direct: bool,
     /// How many approvals a change needs.
     pub(crate) approvals: u8,
-    /// Whether only members approve, and never what they wrote.
+    /// Whether only users may approve, and never their own changes.
     pub(crate) four_eyes: bool,
     /// Who approves and publishes.
     pub(crate) reviewers: Reviewers,

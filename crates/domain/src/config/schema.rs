@@ -1,14 +1,12 @@
-//! Schemas: JSON Schema 2020-12, bound to a namespace, looking at each key's value by itself.
+//! Schemas: JSON Schema 2020-12, bound to a namespace and applied to each key separately.
 //!
-//! The document is one of an object whose properties are the keys. A value is held against it as an
-//! object of this one key, so a write looks at what it writes and at nothing else; `required` means
-//! that the effective value may not go away, and stands at the root. Bytes and secrets are no JSON and are
-//! not looked at.
+//! A schema describes an object whose properties are the keys. A value is validated as an object with only its key, so
+//! a write checks only what it writes. `required` belongs at the root and means that the effective value may not be
+//! removed. Bytes and secrets are not JSON and are not validated.
 //!
-//! A schema is compiled once and looks at a value within a bound: it follows no reference to the outside and
-//! none in a circle, its steps with all references followed are counted, and so are the places of its
-//! patterns, each of which can be tried with each letter of a text. Schemas are used in decisions only, never
-//! when an event is applied.
+//! A schema is compiled once, and validation is bounded: external and cyclic references are refused, and both its steps
+//! (with references followed) and the positions of its patterns are counted, since each position may be tried for each
+//! character. Schemas are used in decisions only, never when an event is applied.
 
 use super::value::Value;
 use jsonschema::{PatternOptions, ValidationError, Validator, draft202012};
@@ -21,9 +19,9 @@ use std::{
 use types::{ConfigKey, ValueKind, limits};
 
 const DRAFT: &str = "https://json-schema.org/draft/2020-12/schema";
-/// Keywords that speak of several keys at once, where only one is looked at.
+/// Keywords about several keys at once, which cannot work when keys are validated separately.
 const OF_MANY: [&str; 4] = ["minProperties", "maxProperties", "dependentRequired", "dependentSchemas"];
-/// Keywords that forbid nothing: a root that has no others beside its reference is what that leads to.
+/// Keywords without constraints: a root with only these and a reference equals the reference's target.
 const ASIDE: [&str; 10] = [
     "$schema",
     "$id",
@@ -38,9 +36,9 @@ const ASIDE: [&str; 10] = [
 ];
 /// Keywords whose value is data, not schema.
 const DATA: [&str; 4] = ["enum", "const", "default", "examples"];
-/// Keywords with a schema for each name, and a name means nothing: not even `default`.
+/// Keywords that map names to schemas. The names are not keywords, not even `default`.
 const NAMED: [&str; 4] = ["properties", "patternProperties", "$defs", "dependentSchemas"];
-/// References that are followed from one to the next.
+/// The maximum length of a chain of references.
 const DEEPEST: usize = 256;
 /// The longest text about one fault.
 const MESSAGE_CHARS: usize = 300;
@@ -74,10 +72,10 @@ impl fmt::Display for Violation {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Schema {
     text: Arc<str>,
-    /// Made when it is first needed; nothing but the text in another form.
+    /// The compiled form, built on first use.
     #[serde(skip)]
     ready: Arc<OnceLock<Option<Ready>>>,
-    /// The same of what must have a value: who takes something away asks many schemas for this alone.
+    /// The required keys, cached separately: a deletion asks many schemas for only this.
     #[serde(skip)]
     required: Arc<OnceLock<BTreeSet<ConfigKey>>>,
 }
@@ -91,18 +89,18 @@ impl PartialEq for Schema {
 #[derive(Debug)]
 struct Ready {
     validator: Validator,
-    /// What it takes for a key alone, where it says something of that key.
+    /// The cost for each key that the schema names.
     own: BTreeMap<String, Cost>,
     /// What it takes for every key.
     common: Cost,
 }
 
-/// What it takes to look at a value.
+/// The cost of validating a value.
 #[derive(Clone, Copy, Debug, Default)]
 struct Cost {
     /// For each part of it.
     steps: usize,
-    /// For each letter of it: the places of all patterns.
+    /// The cost per character: the positions of all patterns.
     places: usize,
 }
 
@@ -133,10 +131,10 @@ impl Schema {
     /// Reads a schema.
     ///
     /// # Errors
-    /// Where it is none, or looks at more than it may.
+    /// The text is not a valid schema, or exceeds the limits.
     pub fn parse(text: &Arc<str>) -> Result<Self, NotASchema> {
         let ready = Arc::new(OnceLock::from(Some(Ready::read(text)?)));
-        // Only of those that are new: what was set before this was asked holds on as it is.
+        // Checked only for new schemas: those set before this rule stay valid.
         let whole = whole(text).unwrap_or_default();
         looks_at_one(&whole, "#", &whole)?;
         Ok(Self { ready, ..Self::stored(text.clone()) })
@@ -147,7 +145,7 @@ impl Schema {
         &self.text
     }
 
-    /// How many bytes have to be read before it can look at its first value here.
+    /// The bytes that must be compiled before its first use on this server.
     pub(crate) fn unread(&self) -> u64 {
         self.ready.get().map_or(self.text.len() as u64, |_| 0)
     }
@@ -156,7 +154,7 @@ impl Schema {
         self.ready.get_or_init(|| Ready::read(&self.text).ok()).as_ref()
     }
 
-    /// What it says against a value of a key; none if it may be.
+    /// The violation of a key's value; none if it is valid.
     pub fn against(&self, key: &ConfigKey, value: &Value) -> Option<Violation> {
         let violation = |why: String| Some(Violation { key: key.clone(), why });
         let Some(ready) = self.ready() else {
@@ -171,7 +169,7 @@ impl Schema {
         if ready.validator.is_valid(&object) {
             return None;
         }
-        // An error holds those of every branch that was tried, for every part: of much it would fill the memory.
+        // An error holds those of every tried branch for every part, which for a large value would fill the memory.
         let is_short = ready.steps(key, value) <= limits::CONFIG_SCHEMA_TOLD;
         let error = is_short.then(|| ready.validator.validate(&object).err()).flatten();
         let Some(error) = error else {
@@ -182,15 +180,15 @@ impl Schema {
         violation(format!("{}{inside}", shortened(error.masked())))
     }
 
-    /// How many steps it takes to look at a value, at most about: all that it says of the key for each part of the
-    /// value, and each place of its patterns for each letter.
+    /// An approximate upper bound on the steps to validate a value: the key's rules for each part of the value, and
+    /// each pattern position for each character.
     pub fn work(&self, key: &ConfigKey, value: &Value) -> u64 {
         if matches!(value.kind, ValueKind::Binary | ValueKind::Secret) {
             return 0;
         }
         let Some(ready) = self.ready() else { return 0 };
         let letters = key.as_str().len() + value.bytes.as_bytes().len();
-        // A value that is refused is read twice: to find that it is, and to say why.
+        // An invalid value is read twice: to detect the violation, and to describe it.
         let read = (letters as u64).saturating_mul(ready.cost(key).places as u64).saturating_mul(2);
         ready.steps(key, value).saturating_add(read)
     }
@@ -216,7 +214,7 @@ impl Ready {
             ValueKind::Json => bytes.iter().filter(|byte| b",[{".contains(byte)).count(),
             _ => 0,
         };
-        // What is long is compared and counted letter by letter.
+        // Long values are compared and counted character by character.
         let parts = 1 + parts + bytes.len() / 16;
         // Each key that it knows is looked for once.
         (parts as u64).saturating_mul(self.cost(key).steps as u64).saturating_add(self.own.len() as u64)
@@ -263,12 +261,12 @@ impl Ready {
     }
 }
 
-/// The JSON of a schema. Generators write all of one into a definition, and its root says no more than which: here the
-/// root is that definition.
+/// The JSON of a schema. Generators put the whole schema into a definition that the root only refers to; that
+/// definition becomes the root.
 fn whole(text: &str) -> serde_json::Result<serde_json::Value> {
     let mut schema: serde_json::Value = serde_json::from_str(text)?;
     let mut root = &schema;
-    // What leads in a circle is refused when references are followed.
+    // Cycles are refused when references are followed.
     for _ in 0..DEEPEST {
         let Some(next) = leads(root).and_then(|place| schema.pointer(place)) else { break };
         root = next;
@@ -286,7 +284,7 @@ fn whole(text: &str) -> serde_json::Result<serde_json::Value> {
     Ok(schema)
 }
 
-/// Where a schema leads that is a reference and nothing else.
+/// The target of a schema that is only a reference.
 fn leads(schema: &serde_json::Value) -> Option<&str> {
     let fields = schema.as_object()?;
     let place = fields.get("$ref")?.as_str()?.strip_prefix('#')?;
@@ -294,8 +292,8 @@ fn leads(schema: &serde_json::Value) -> Option<&str> {
     (is_alone && !place.contains('%')).then_some(place)
 }
 
-/// Refuses what speaks of several keys at once, wherever it does: no value could be written, for each is looked at by
-/// itself. References are followed; that this ends was found when their steps were counted.
+/// Refuses keywords about several keys anywhere in the schema: no value could be written, because each is validated
+/// alone. Following references terminates, as counting the steps has shown.
 fn looks_at_one(
     whole: &serde_json::Value,
     place: &str,
@@ -348,7 +346,7 @@ fn required(value: Option<&serde_json::Value>) -> Result<BTreeSet<ConfigKey>, No
     keys.iter().map(|key| key.parse().map_err(|error| refused(format!("{error}")))).collect()
 }
 
-/// Counts what a schema takes at most, and finds references that must not be.
+/// Computes the worst-case cost of a schema, and finds forbidden references.
 struct Walk<'s> {
     root: &'s serde_json::Value,
     within: Vec<String>,
@@ -415,14 +413,14 @@ impl<'s> Walk<'s> {
         })
     }
 
-    /// What it takes to read a letter with a pattern.
+    /// The cost of a pattern per character.
     fn pattern(&mut self, place: &str, pattern: &str) -> Result<Cost, NotASchema> {
         self.patterns += 1;
         let refused = || NotASchema { place: place.to_owned(), why: "patterns have no flag x".to_owned() };
         Ok(Cost { steps: 0, places: places(pattern).ok_or_else(refused)? })
     }
 
-    /// What each schema takes that stands under a keyword of the whole one, once that was walked.
+    /// The cost of each schema under a root keyword, after the walk.
     fn each_of(&self, keyword: &str) -> BTreeMap<String, Cost> {
         let named = self.root.get(keyword).and_then(serde_json::Value::as_object);
         let names = named.into_iter().flat_map(|named| named.keys());
@@ -436,7 +434,7 @@ impl<'s> Walk<'s> {
         let Some(text) = value.as_str() else { return self.cost(&inside, value) };
         match name {
             "pattern" => Ok(Cost::STEP.and(self.pattern(&inside, text)?)),
-            // Who looks at values reads %61 as a, and would end up somewhere else.
+            // The validator decodes %61 as a, and would resolve another target.
             "$ref" if text.contains('%') => Err(refused("it wants a place without %")),
             "$ref" if text == "#" || text.starts_with("#/") => {
                 let target = self.root.pointer(&text[1..]);
@@ -460,8 +458,8 @@ fn compared(options: &[serde_json::Value]) -> usize {
     }
 }
 
-/// How many places a pattern has with its repeats written out, at least as many as can be tried with one letter:
-/// `a[ab]{900}c` has 902. None if it says with the flag `x` that its text means something else.
+/// The positions of a pattern with its repetitions expanded, an upper bound on the attempts per character:
+/// `a[ab]{900}c` has 902. None if the flag `x` changes its syntax.
 fn places(pattern: &str) -> Option<usize> {
     // What is in front of each group that is open; then, of this one, all but its last piece, and that.
     let (mut outer, mut front, mut last) = (Vec::new(), 0usize, 0usize);
@@ -523,7 +521,7 @@ fn skip_class(letters: &mut impl Iterator<Item = char>) {
     }
 }
 
-/// The JSON pointer of what has a name inside of a place.
+/// The JSON pointer of a named child.
 fn inside(place: &str, name: &str) -> String {
     format!("{place}/{}", name.replace('~', "~0").replace('/', "~1"))
 }

@@ -67,10 +67,10 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-/// In front of a secret that is sealed. No text begins with it, so neither is taken for the other.
+/// The first byte of a sealed secret. No text begins with it, so the two cannot be confused.
 const SEALED: u8 = 0;
 
-/// A value as it is kept, with what people say of it. A secret is kept sealed: see [`Value::sealed`].
+/// A stored value with its description and tags. A secret is stored sealed: see [`Value::sealed`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Value {
     /// What it is.
@@ -119,7 +119,7 @@ impl Value {
         Self { bytes: bytes.into(), ..self.clone() }
     }
 
-    /// What a key opens; none of what is no secret, or is not sealed yet.
+    /// The ciphertext; none unless it is a sealed secret.
     pub fn as_sealed(&self) -> Option<Sealed> {
         let sealed = self.bytes.as_bytes().strip_prefix(&[SEALED]);
         sealed.filter(|_| self.kind == ValueKind::Secret).map(|bytes| bytes.to_vec().into())

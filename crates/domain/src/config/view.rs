@@ -141,7 +141,7 @@ pub struct NamespaceRow {
     pub parents: Vector<(EventId, Option<NamespaceId>)>,
     /// What it says about itself now.
     pub settings: Arc<Settings>,
-    /// Releases that went out in stages, the oldest first.
+    /// Releases that were rolled out in stages, oldest first.
     pub outgoing: Vector<Outgoing>,
     /// When it was made.
     pub created: Mark,
@@ -150,7 +150,7 @@ pub struct NamespaceRow {
 }
 
 impl NamespaceRow {
-    /// The version of a key that held when a release was the newest.
+    /// The version of a key as of a release.
     pub fn version_at(&self, key: &ConfigKey, release: u32) -> Option<&VersionRow> {
         let versions = self.keys.get(key)?;
         versions.get(before(versions, |row| row.release <= release).checked_sub(1)?)
@@ -161,8 +161,7 @@ impl NamespaceRow {
         before(&self.releases, |row| row.published.event <= event) as u32
     }
 
-    /// The release that a reader had when an event was the newest, if `stage` says with which stage it gets
-    /// one that goes out.
+    /// The release that a reader had at an event; `stage` gives the stage in which it gets a rollout.
     pub fn release_for(&self, event: EventId, stage: impl FnOnce(u32) -> Option<u8>) -> u32 {
         let newest = self.release_at(event);
         let after = before(&self.outgoing, |out| out.release <= newest);
@@ -176,7 +175,7 @@ impl NamespaceRow {
         }
     }
 
-    /// The next event after this one by which some readers had another release than before.
+    /// The next event after this one that changed the release of some readers.
     pub fn goes_further_after(&self, event: EventId) -> Option<EventId> {
         let out = self.outgoing.get(before(&self.outgoing, |out| out.last() <= event))?;
         out.events().take_while(|at| *at > event).last()
@@ -288,8 +287,8 @@ pub struct Configs {
     /// Namespaces that let something through that had to be reviewed before, or that were deleted though they
     /// asked for reviews.
     pub lowered: Unreviewed,
-    /// Every event after which something else may hold in a namespace: its releases and the stages that they
-    /// come to, what it inherits from, its end.
+    /// Every event that may change the effective values of a namespace: releases, rollout stages, changes of
+    /// inheritance, deletion.
     pub moved: Vector<(EventId, NamespaceId)>,
 }
 
@@ -364,7 +363,7 @@ impl Configs {
         self.publish(*namespace, edits.into_iter(), publication, envelope)
     }
 
-    /// More readers have a release that goes out, or all of them.
+    /// Applies a rollout's advance to more or all readers.
     fn apply_outgoing(&mut self, event: &ConfigEvent, envelope: &Envelope) -> Result<(), Fault> {
         let id = event.namespace();
         let found = self.namespaces.get_mut(&id).ok_or_else(|| missing(envelope, id))?;
@@ -392,7 +391,7 @@ impl Configs {
         Ok(())
     }
 
-    /// What went out in stages is undone: each of its keys is again what it was in the version before.
+    /// Applies an abort: each key of the rollout returns to its previous version.
     fn apply_aborted(&mut self, event: &ConfigEvent, envelope: &Envelope) -> Result<(), Fault> {
         let ConfigEvent::RolloutAborted { namespace, by, release, keys, why } = event else { return Ok(()) };
         let found = self.namespaces.get(namespace).ok_or_else(|| missing(envelope, namespace))?;

@@ -73,7 +73,7 @@ pub enum DeployCommand {
     StartRolling { deploy: DeployId },
     /// All its instances serve: routes take their new form.
     CutOver { deploy: DeployId },
-    /// Edges let go of what was there before.
+    /// Edges have dropped the old instances.
     Succeed { deploy: DeployId },
     /// Gives it up. What serves keeps serving.
     Fail { deploy: DeployId, failure: DeployFailure },

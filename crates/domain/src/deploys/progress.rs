@@ -22,8 +22,8 @@ impl State {
         self.releases.get(&self.deploys.get(&deploy?)?.release)
     }
 
-    /// How many instances a manifest asks for where it is deployed. What it declares counts if that is new; what was
-    /// scaled since the same number was declared before stays.
+    /// The instance counts for deploying a manifest. A changed number in the manifest applies; otherwise manual scaling
+    /// is kept.
     pub fn replicas(&self, env: Option<&Environment>, manifest: &Manifest) -> BTreeMap<Name, u32> {
         let known = |deploy: Option<DeployId>| {
             let manifest = &self.release_of(deploy)?.manifest;
@@ -80,7 +80,7 @@ impl State {
                 && (instance.release == deploy.release || alike()))
     }
 
-    /// The release that served before the one that serves, and was not gone back from.
+    /// The previous serving release that was not rolled back.
     pub fn release_before(&self, env: &Environment) -> Option<ReleaseId> {
         let serving = env.serving.and_then(|id| self.deploys.get(&id)).map(|deploy| deploy.release);
         let worked = |id: &ReleaseId| {
@@ -121,7 +121,7 @@ impl State {
         };
         let before = allowed(self);
         self.step_environment(envelope);
-        // Nodes hear of it, also where every instance stays.
+        // Nodes get new plans even if no instance changes.
         if let Some(env) = env.filter(|_| allowed(self) != before) {
             let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, found)| found.node).collect();
             nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
@@ -223,9 +223,9 @@ impl State {
         }
     }
 
-    /// An instance that fails counts against its deploy until that has succeeded, also one that had been stable: else a
-    /// release that dies after a while would replace all that serves. A fresh one also counts against how soon the next is
-    /// tried. One that crashes soon after the deploy has succeeded is part of its result.
+    /// A failing instance counts against its deploy until the deploy has succeeded, even if it was stable; otherwise a
+    /// release that dies after a while would replace all serving instances. A new one also increases the backoff. A
+    /// crash soon after the success is part of the deploy's result.
     pub(crate) fn count_failure(
         &mut self,
         envelope: &Envelope,
@@ -235,7 +235,7 @@ impl State {
     ) {
         let Some(instance) = self.instances.get(&id).cloned() else { return };
         let lost = instance.reason.as_ref().is_some_and(|(reason, _)| *reason == Reason::HealthLost);
-        // That it answered no more was counted when it began.
+        // It was already counted when it stopped responding.
         let counted = instance.state == InstanceState::Booting && lost && reason == Reason::HealthLost;
         if let Some(deploy) = self.deploys.get_mut(&instance.deploy) {
             let deploy = Arc::make_mut(deploy);

@@ -16,7 +16,7 @@ use types::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReleaseState {
-    /// Written down.
+    /// Recorded in the log.
     Created,
     /// Its image is pinned; it can be deployed.
     Available,
@@ -76,15 +76,15 @@ pub struct Release {
     pub content: [u8; 32],
     /// Where it is in its life.
     pub state: ReleaseState,
-    /// When it was written down.
+    /// When it was created.
     pub created: Timestamp,
     /// Events so far.
     pub sequence: u64,
 }
 
 impl Release {
-    /// How long an instance of a process must have been ready before a deploy relies on it. One with nothing to ask was
-    /// not called ready before it had run that long.
+    /// How long an instance of a process must have been ready before a deploy relies on it. One without ports or a
+    /// check has already run that long when it becomes ready.
     pub fn settling(&self, process: &Name) -> DurationMs {
         let policy = &self.manifest.deploy;
         let asks_nothing = |process: &manifest::Process| process.health.is_none() && process.ports.is_empty();

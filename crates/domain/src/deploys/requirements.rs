@@ -39,7 +39,7 @@ pub(crate) fn room(
             release.is_some_and(|own| runs_alike((&own.manifest, &own.image), (manifest, image), name))
         };
         let is_replaced = |found: &Instance| found.env == id && found.process == *name && !is_kept(found);
-        // What is left on a node beside those that are to be replaced, and in their stead.
+        // The free memory of a node with the old instances, and without them.
         let left = |(node, found): (&NodeId, &Arc<Node>)| {
             let there = state.instances_on(*node).filter(|(_, found)| remains(found));
             let (old, others): (Vec<_>, Vec<_>) = there.partition(|(_, found)| is_replaced(found));

@@ -22,7 +22,7 @@ pub enum DeployState {
     Started,
     /// Instances come and go.
     Rolling,
-    /// All new ones serve; the edges let go of the old.
+    /// All new instances serve; the edges drop the old ones.
     Cutover,
     /// Done.
     Succeeded,

@@ -4,8 +4,8 @@
 //!  allocated ─▶ preparing ⇄ booting ⇄ ready ─▶ draining ─▶ stopped ─▶ (collected: gone)
 //!      └────────────┴──────────┴────────┴──▶ failed ─▶ draining
 //! ```
-//! Any of the first four may be told to drain. A draining one that fails goes on draining: it is on its
-//! way out already, and what it was is kept in its reason.
+//! Any of the first four may be drained. A draining instance that fails keeps draining, and its reason records the
+//! failure.
 //!
 //! A crash takes a ready instance back to booting: the agent starts the same instance again. Only
 //! what can never run, or was on a lost node, is failed.

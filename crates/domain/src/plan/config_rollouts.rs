@@ -1,5 +1,5 @@
-//! Releases of configuration that go out in stages: further when their time has come and clients are well,
-//! and no further when they are not.
+//! The planner of configuration rollouts: advances them when they are due and clients are healthy, and pauses them
+//! otherwise.
 
 use super::Step;
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 use std::collections::BTreeMap;
 use types::{ClientId, EventId, NamespaceId, NodeId, Timestamp, limits};
 
-/// The newest word of one client about one namespace.
+/// The newest heartbeat of one client for one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientReport {
     /// Who speaks for it.
@@ -21,25 +21,25 @@ pub struct ClientReport {
     pub since: Timestamp,
     /// When it came.
     pub at: Timestamp,
-    /// The event of the news that it has.
+    /// The event of its last update.
     pub event: EventId,
     /// The release of the namespace that it runs.
     pub release: u32,
-    /// What is wrong, if it is not well.
+    /// Its problem, if it is unhealthy.
     pub trouble: Option<String>,
-    /// Whether it goes on to speak until it says otherwise.
+    /// Whether further heartbeats are expected.
     pub stays: bool,
 }
 
 impl ClientReport {
-    /// Whose word counts if several speak for one client, in namespaces that inherit one from another: the lowest.
-    /// A node is what it is called; others call themselves as they like, and the first has the name.
+    /// The priority among reports for one client id in related namespaces; the lowest wins. A node owns its name;
+    /// otherwise the first reporter does.
     fn claim(&self) -> (bool, Timestamp, Actor) {
         (!matches!(self.by, Actor::Node(_)), self.since, self.by)
     }
 
-    /// Whether it is missing: it was to speak again, and has not for too long. A node that is taken out of use, or
-    /// where nothing reads the namespace any more, has nothing to say.
+    /// Whether an expected heartbeat is overdue. None is expected of a node that is out of use, or on which nothing
+    /// reads the namespace any more.
     fn is_missing(&self, state: &State, namespace: NamespaceId, now: Timestamp) -> bool {
         let reads = |node: NodeId| {
             let place = state.config.namespaces.get(&namespace);
@@ -55,7 +55,7 @@ impl ClientReport {
     }
 }
 
-/// What clients say about themselves. Not events.
+/// Client heartbeats. Not events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientReports {
     /// When this server began to listen.
@@ -74,7 +74,7 @@ struct Health {
 }
 
 impl Health {
-    /// Whether more than a few of those that have it are not well.
+    /// Whether too many clients with the release are unhealthy.
     fn is_bad(&self) -> bool {
         self.unwell * 100 > self.all * limits::CONFIG_UNWELL
     }
@@ -85,7 +85,7 @@ impl Health {
     }
 }
 
-/// How clients are that have the release of a namespace, itself or by inheriting it, by what is known since a moment.
+/// The health of the clients that have a namespace's release, directly or by inheritance, from reports since this time.
 fn health(
     state: &State,
     clients: &ClientReports,
@@ -107,7 +107,7 @@ fn health(
         let Some(reached) = rollout.reached(id, client.as_str()) else { continue };
         let is_missing = report.is_missing(state, below, now);
         let (has_it, known) = if is_missing {
-            // It may not have lived to say that it has the release. One that was silent before has not died of it.
+            // It may have died before it could report the release. A client that was already silent did not die of it.
             let was_there = report.at.plus(limits::CONFIG_CLIENT_DUE) >= reached;
             (was_there, report.at.plus(limits::CONFIG_CLIENT_MISSED))
         } else {
@@ -130,8 +130,8 @@ fn health(
     health
 }
 
-/// What is wrong with a node that says it is well: an instance there reads the namespace, was ready, and went down
-/// since the release came to its stage. What was down before is no fault of the release, which may be the cure.
+/// The problem of a node that reports itself healthy: a ready instance that reads the namespace went down after the
+/// release reached its stage. Earlier failures do not count, since the release may be their fix.
 fn fallen(state: &State, namespace: NamespaceId, by: Actor, since: Timestamp) -> Option<String> {
     let Actor::Node(node) = by else { return None };
     let place = state.config.namespaces.get(&namespace)?;
@@ -143,7 +143,7 @@ fn fallen(state: &State, namespace: NamespaceId, by: Actor, since: Timestamp) ->
     Some(format!("{} of {} was ready and is down{why}", instance.process, state.env_label(instance.env)))
 }
 
-/// Moves each release that goes out to its next stage, or pauses it.
+/// Advances or pauses each rollout.
 ///
 /// Silence counts as good health only after this server has listened for as long as healthy clients may be
 /// silent, or for the whole stage if that is shorter.

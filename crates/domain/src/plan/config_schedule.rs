@@ -1,4 +1,4 @@
-//! Changes of configuration whose time has come.
+//! Scheduled configuration changes that are due.
 
 use super::Step;
 use crate::{
@@ -8,9 +8,8 @@ use crate::{
 };
 use types::{Timestamp, limits};
 
-/// Publishes what was scheduled for now or earlier, the first due first. What cannot be published is
-/// suspended where it is decided, so nothing is asked for twice. What comes after a release that still goes
-/// out in stages waits for the end of that.
+/// Publishes due changes, earliest first. The decision suspends one that cannot be published, so it is requested only
+/// once. A change waits for the end of a rollout in progress.
 pub fn publishing(state: &State, now: Timestamp) -> Vec<Step> {
     let due = state.config.due.iter().take_while(|(at, _)| *at <= now);
     let step = |(at, change): &(Timestamp, types::ChangeId)| {

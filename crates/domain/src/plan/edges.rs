@@ -3,9 +3,8 @@
 //! An edge counts until it is known to be offline; while it counts and is silent, nothing is
 //! acknowledged: a planner that waits too long only waits, one that does not wait cuts connections.
 //!
-//! When most edges are offline at once, it is as likely that this observer is cut off, and that they
-//! live and serve the plan they have stored. Then nothing is acknowledged at all, however long it
-//! takes, until they are heard of or an operator drains those that are gone for good.
+//! If most edges are offline at once, this observer may be the one that is cut off, while they serve their stored
+//! plans. Then nothing is acknowledged until they return or an operator drains the lost ones.
 
 use super::{Observed, fresh};
 use crate::{
@@ -15,12 +14,12 @@ use crate::{
 use std::collections::BTreeSet;
 use types::{Generation, InstanceId, Name, NodeId, Timestamp, limits, plan::NodeRole};
 
-/// Whether every edge that has a say acts on a plan at least this new.
+/// Whether every edge that counts acts on a plan at least this new.
 pub fn let_go(state: &State, observed: &Observed, now: Timestamp, generation: Generation) -> bool {
     Edges::new(state, observed, now).acknowledged(generation)
 }
 
-/// One edge that has a say.
+/// One edge whose acknowledgement counts.
 struct Edge {
     name: Name,
     /// The plan it acts on; `None` while it is silent.
@@ -28,7 +27,7 @@ struct Edge {
     draining: BTreeSet<InstanceId>,
 }
 
-/// Every edge that has a say.
+/// All edges whose acknowledgement counts.
 pub(super) struct Edges {
     counted: Vec<Edge>,
     /// Why most edges seem to be offline at once.
@@ -51,7 +50,7 @@ impl Edges {
         Self { counted, suspicion: suspicion(state, observed, now) }
     }
 
-    /// Whether so many edges are offline that what they serve cannot be told.
+    /// Whether too many edges are offline to know what they serve.
     pub(super) const fn is_suspicious(&self) -> bool {
         self.suspicion.is_some()
     }
@@ -80,8 +79,8 @@ impl Edges {
     }
 }
 
-/// Why no edge's silence is taken for a death: too many of those that are to route are silent. Nodes
-/// that are being drained are not asked for, so draining the dead is how an operator says they are.
+/// Why no silent edge is treated as dead: too many are silent. Draining nodes are not counted, so an operator declares
+/// an edge dead by draining it.
 fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
     let active = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Active);
     let is_edge = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.roles.contains(&NodeRole::Edge));

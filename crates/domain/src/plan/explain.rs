@@ -1,4 +1,4 @@
-//! Why what runs is not what is wanted, in words, from the same facts the planner acts on.
+//! Explains why the actual state differs from the desired one, from the facts that the planner uses.
 
 use super::{
     Observed, fresh,
@@ -23,7 +23,7 @@ const NAMED: usize = 4;
 /// What a [`Difference`] says of the environment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// All is as declared; still it is not as it should be.
+    /// Everything is as declared, but there is something to know.
     Info,
     /// Something is not as declared, or does not stay so.
     Problem,
@@ -36,7 +36,7 @@ pub struct Difference {
     pub severity: Severity,
     /// What it is about: `web`, `deploy`, `route shop.example`, `node eu-1`.
     pub subject: String,
-    /// What is wanted.
+    /// The desired state.
     pub desired: String,
     /// What there is.
     pub actual: String,
@@ -46,7 +46,7 @@ pub struct Difference {
     pub since: EventId,
 }
 
-/// Why an environment is not as declared, and what is not well in it. Empty when all is well.
+/// Why an environment is not as declared, and its other problems. Empty if it is healthy.
 pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Difference> {
     let Some(survey) = Survey::new(state, env, observed, now) else { return Vec::new() };
     let mut lines = Vec::new();
@@ -94,7 +94,7 @@ fn deploy_line(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
     });
 }
 
-/// What a deploy waits for that waits for secrets, with the command that ends it.
+/// The secrets that a deploy waits for, with the command to set them.
 pub(super) fn secrets_wanted(state: &State, deploy: &Deploy) -> String {
     let missing = state.missing_secrets(deploy);
     let label = state.env_label(deploy.env);
@@ -149,7 +149,7 @@ fn failure_text(failure: &DeployFailure) -> String {
     }
 }
 
-/// What to do about a deploy that failed, or whose instances crash; nothing for one that is well.
+/// What to do about a deploy that failed, or whose instances crash; none for a healthy one.
 pub fn way_back(state: &State, id: DeployId) -> Option<String> {
     let deploy = state.deploys.get(&id)?;
     let env = state.envs.get(&deploy.env)?;
@@ -368,7 +368,7 @@ fn route_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
     }
 }
 
-/// Nodes that have instances of this environment and are not well.
+/// Unhealthy nodes that have instances of this environment.
 fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
     let here = survey.state.instances_of(survey.env_id);
     let mut nodes: std::collections::BTreeSet<NodeId> =

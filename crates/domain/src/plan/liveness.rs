@@ -35,7 +35,7 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
     })
 }
 
-/// What the leases say about nodes, and what follows for the instances on them.
+/// Derives the health of nodes from their leases, and handles the instances of lost ones.
 pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let mut steps = Vec::new();
     for (id, node) in &state.nodes {
@@ -90,7 +90,7 @@ fn lose(state: &State, observed: &Observed, now: Timestamp, steps: &mut Vec<Step
     }
 }
 
-/// Moves the horizon of requests forward: behind it are those that are old, and the oldest of more than are remembered.
+/// Advances the request horizon past old requests, and past the oldest ones if there are too many.
 pub fn garbage(state: &State, now: Timestamp) -> Vec<Step> {
     let (requests, old) = (&state.requests, now.minus(limits::REQUEST_HORIZON));
     // An empty memory has nothing to forget; old ids are refused by the clock meanwhile.

@@ -1,20 +1,18 @@
 //! Planners: what is still missing, as commands.
 //!
-//! Each planner looks at the state (what the log says) and at [`Observed`] (what servers know
-//! beside it) and returns [`Step`]s. A step is a command like any other: it is decided again,
-//! against the state it meets, so a planner that was late does no harm. When nothing is missing
-//! nothing is returned, so a planner may be run at any time and any number of times.
+//! Each planner reads the state and [`Observed`] (what is known outside the log), and returns [`Step`]s. A step is an
+//! ordinary command that is decided against the current state, so a late planner does no harm. Planners return nothing
+//! if nothing is missing, so they may run at any time and any number of times.
 //!
 //! Invariants:
-//! - `partial_view_removes_nothing`: an edge that has not been heard of acknowledges nothing, and a
-//!   node that has not been heard of is not lost before its lease would have run out in front of
-//!   this very observer.
+//! - `partial_view_removes_nothing`: a silent edge acknowledges nothing, and a silent node is not lost until this
+//!   observer has watched for a whole lease.
 //! - a planner never reduces the availability of a process, or of a route's backends, below the lesser of the desired
 //!   and the previously available count. Exceptions: confirmed removals (a disabled node, a deleted environment) and
 //!   the strategy `recreate`. A drain is checked again against what is ready when it is decided; only the planner knows
 //!   what edges have acknowledged.
-//! - nothing that serves makes way for a deploy before its first new instance is stable; a deploy that fails leaves as
-//!   many wanted as before. With `recreate` no old instance runs beside a new one, lost nodes excepted.
+//! - no serving instance is drained for a deploy before its first new instance is stable; a failed deploy leaves the
+//!   desired count unchanged. With `recreate` no old instance runs beside a new one, except on lost nodes.
 //! - bounded: one pass returns at most [`limits::PLAN_STEPS`] steps.
 
 mod config_rollouts;
@@ -37,7 +35,7 @@ pub use rollout::{next_wake, rollout};
 use crate::{command::Command, observed::fresh};
 use types::{DurationMs, EventId, limits};
 
-/// One command a planner wants, the event that made it want it, and why in words.
+/// A planner's command, the event that caused it, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     /// What to do.

@@ -182,7 +182,7 @@ impl Fleet {
         let mut ranked: BTreeSet<Rank> =
             tallies.iter().map(|(place, tally)| self.rank(*place, *tally)).collect();
         let mut placed = Vec::with_capacity(ask.count as usize);
-        // What is full stays full while this ask goes on: neither search looks at it twice.
+        // Full nodes stay full during this request, so neither search visits them twice.
         let mut untouched = true;
         while placed.len() < ask.count as usize {
             let free = if untouched { self.best_free(memory, &tallies) } else { None };

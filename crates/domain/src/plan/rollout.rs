@@ -1,12 +1,12 @@
-//! One environment on its way to what is declared, and kept there.
+//! The rollout planner: brings one environment to its declared state and keeps it there.
 //!
 //! ```text
 //!  place what is missing (one more than wanted at most) ─▶ ready, every edge knows
 //!      ─▶ the first one stable ─▶ drain an old one ─▶ every edge let go ─▶ released ─▶ (the agent stops it)
 //! ```
-//! Stable is what has been ready for the time that the manifest names: before the first new instance is, no old one goes,
-//! and before all are, no deploy has succeeded. With the strategy `recreate` the old ones go first, and nothing is placed
-//! until they are gone; that holds for the way back after a failure too.
+//! An instance is stable when it has been ready for the manifest's stable time. No old instance stops before the first
+//! new one is stable, and the deploy succeeds only when all are. With the strategy `recreate` nothing is placed until
+//! the old ones are gone, also when going back after a failure.
 //!
 //! Each pass returns what can be done now; what has to wait is seen by a later pass.
 
@@ -75,11 +75,11 @@ impl Pass<'_, '_> {
         let survey = self.survey;
         for seat in survey.groups.values().flat_map(|group| &group.draining) {
             let (id, instance) = (seat.id, seat.instance);
-            // One that was never ready was in no edge's plan.
+            // An instance that was never ready was in no edge's plan.
             let unused = !instance.was_ready || survey.edges.acknowledged(instance.routed);
             let gone = unused && !survey.edges.holds(id);
             let wait = if unused { survey.open_wait(instance) } else { limits::DRAIN_WAIT };
-            // Edges that seem dead all at once may serve a stored plan with it for as long as they like.
+            // If all edges seem dead at once, they may still route to it from a stored plan.
             let may_force = unused || !survey.edges.is_suspicious();
             let forced = !gone && may_force && survey.now >= drain_end(survey.observed, instance.since, wait);
             if gone || forced {
@@ -121,7 +121,7 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Gives a deploy up whose secrets were not set in time.
+    /// Fails a deploy whose secrets were not set in time.
     fn end_waiting(&mut self) {
         if let Some((deploy, found)) = self.survey.waiting
             && self.survey.now >= found.deadline
@@ -136,8 +136,8 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Gives a deploy up that failed too often or took too long. Past cutover it is not given up:
-    /// all of it serves by then, and only edges have to let go of what was there before.
+    /// Fails a deploy that had too many failures or took too long. Not after cutover: all its instances serve by then,
+    /// and only the edges have to drop the old ones.
     fn end_failed_deploy(&mut self) -> bool {
         let Mode::Rolling(id, deploy) = self.survey.mode else { return false };
         if deploy.state == DeployState::Cutover {
@@ -195,7 +195,7 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// More are to stay than are wanted: the least useful go first.
+    /// Drains surplus instances, the least useful first.
     fn drain_surplus(&mut self, group: &Group<'_>, target: DeployId, available: &mut Available) {
         let surplus = (group.keep.len() as u32).saturating_sub(group.most);
         let mut order: Vec<&Seat<'_>> = group.keep.iter().collect();
@@ -210,8 +210,8 @@ impl Pass<'_, '_> {
             )
         });
         for seat in order.into_iter().take(surplus as usize) {
-            // One that is ready may serve through an edge that has not been heard of yet, so it goes
-            // only when enough others are known to be available.
+            // A ready instance may serve through an edge that has not reported yet, so it is drained only if enough
+            // others are known to be available.
             if seat.ready() && available.spare(seat).is_none() {
                 continue;
             }
@@ -240,7 +240,7 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// All old ones go before a new one comes, unless that would find no place even then.
+    /// Drains all old instances before a new one is placed, unless it would not fit even then.
     fn clear_old(&mut self, group: &Group<'_>) {
         if !group.old.is_empty() && self.survey.unplaced_alone().is_none() {
             group
@@ -250,13 +250,13 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Old ones go as far as new ones have taken their place.
+    /// Drains old instances as new ones replace them.
     fn drain_old(&mut self, group: &Group<'_>, available: &mut Available) {
         let is_proven = group.is_proven(self.survey.now);
         available.least = if is_proven { group.desired } else { group.most };
         let answered = is_proven && (group.desired == 0 || group.keep.iter().any(Seat::ready));
-        // Where so many old ones are left that not one new can be tried, some make way: those that do not serve, then
-        // those of a deploy that was given up. While a new one is on trial they stay: it may not work.
+        // If old instances leave no room to try a new one, some are drained: first those that do not serve, then those
+        // of a failed deploy. They stay while a new one is on trial, since it may fail.
         let is_untried = group.keep.is_empty();
         let mut excess = if is_untried { group.live().saturating_sub(group.most) } else { 0 };
         for seat in group.old.iter().filter(|seat| !seat.ready()) {
@@ -343,7 +343,7 @@ fn failure_of(survey: &Survey<'_>, deploy: &Deploy) -> Option<DeployFailure> {
         .then(|| DeployFailure::Deadline { waiting: super::explain::waiting(survey) })
 }
 
-/// When a draining instance is stopped, though edges have not let go of it.
+/// When a draining instance is stopped even if edges still use it.
 fn drain_end(observed: &Observed, since: Timestamp, wait: DurationMs) -> Timestamp {
     since.max(observed.since).plus(wait)
 }

@@ -1,6 +1,5 @@
-//! An environment as the rollout planner sees it: what is wanted of each process, what there is,
-//! what of it is kept and what has to go. Planning and explaining both start from here, so that an
-//! explanation is about the very facts that the planner acts on.
+//! An environment as the rollout planner sees it: desired and existing instances of each process, and which stay or go.
+//! Planning and explaining both use it, so explanations match the planner's decisions.
 
 use super::{
     Observed, backoff,
@@ -41,7 +40,7 @@ pub(super) struct Seat<'a> {
     pub(super) available: bool,
     /// When it will have been ready for as long as is relied on; `None` while it is not ready.
     pub(super) stable: Option<Timestamp>,
-    /// The routes through which it is reached when it is ready.
+    /// The routes that reach it when it is ready.
     pub(super) ways: BTreeSet<RouteId>,
 }
 
@@ -71,8 +70,7 @@ pub(super) struct Available {
 }
 
 impl Available {
-    /// Takes a seat off, and says how many are left, if without it enough are left wherever it is
-    /// reached.
+    /// Removes a seat and returns the remaining count, if enough remain on each of its routes.
     pub(super) fn spare(&mut self, seat: &Seat<'_>) -> Option<u32> {
         let count = |way: &Option<RouteId>| self.ways.get(way).copied().unwrap_or(0);
         let left = seat.counted().map(|way| count(&way).saturating_sub(u32::from(seat.available))).min()?;
@@ -88,7 +86,7 @@ impl Available {
     }
 }
 
-/// One process: what is wanted of it and what there is.
+/// One process: its desired and existing instances.
 #[derive(Default)]
 pub(super) struct Group<'a> {
     /// How many are wanted.
@@ -114,7 +112,7 @@ pub(super) struct Group<'a> {
     pub(super) failed: Vec<Seat<'a>>,
     /// Take no new connection; not released yet.
     pub(super) draining: Vec<Seat<'a>>,
-    /// How many of those that go, or have to, may still run.
+    /// How many draining or doomed instances may still be running.
     pub(super) lingering: u32,
 }
 
@@ -135,7 +133,7 @@ impl Group<'_> {
         Available { least: self.desired, ways }
     }
 
-    /// Whether one of those that are to stay has been ready for as long as a deploy relies on.
+    /// Whether one of the instances to keep is stable.
     pub(super) fn is_proven(&self, now: Timestamp) -> bool {
         self.desired == 0 || self.keep.iter().any(|seat| seat.is_stable(now))
     }
@@ -233,7 +231,7 @@ impl<'a> Survey<'a> {
         let stable = (instance.state == InstanceState::Ready).then(|| instance.since.plus(settling));
         let lingers = self.lingers(instance);
         let recreate = self.strategy == Strategy::Recreate && target.is_some();
-        // One that does not answer stays only if it is one of what serves: then it may come back.
+        // An unresponsive instance stays only if it belongs to the serving release, since it may recover.
         let sound = instance.state == InstanceState::Ready || self.is_wanted(instance);
         let fits = sound && target.is_some_and(|id| self.state.is_as_of(instance, id));
         let group = self.groups.entry(instance.process.clone()).or_default();
@@ -284,8 +282,8 @@ impl<'a> Survey<'a> {
             || self.env.serving.is_some_and(is_as_serving)
     }
 
-    /// It belongs to a deploy that came to nothing, and it does not serve. While another deploy is
-    /// under way one that has served before gets the chance to come back.
+    /// It belongs to a failed deploy and does not serve. During another deploy, an instance that has served before may
+    /// still recover.
     fn is_useless(&self, instance: &Instance) -> bool {
         let wanted = self.is_wanted(instance);
         let hopeless = match self.mode {
@@ -301,9 +299,8 @@ impl<'a> Survey<'a> {
         (self.env.failed_in_a_row > 0 && until > self.now).then_some(until)
     }
 
-    /// How many may be placed now: what is missing, and at most one more than wanted at a time. Beside
-    /// old ones that have to stay until cutover there is no other way than to place all. Those that are recreated have
-    /// to be gone before.
+    /// How many may be placed now: the missing ones, with a surge of at most one. If old ones must stay until cutover,
+    /// all are placed at once. With `recreate` the old ones must be gone first.
     pub(super) fn room(&self, group: &Group<'_>) -> u32 {
         let missing = group.desired.saturating_sub(group.keep.len() as u32);
         if self.strategy == Strategy::Recreate {
@@ -315,8 +312,8 @@ impl<'a> Survey<'a> {
         missing.min((group.most + 1).saturating_sub(group.live()))
     }
 
-    /// Whether nothing runs any more that a recreated instance must not meet: on the way from one release to another
-    /// nothing that goes, else nothing of its own process.
+    /// Whether nothing runs that a recreated instance must not overlap with: any outgoing instance during a change of
+    /// release, otherwise those of its own process.
     fn is_clear(&self, group: &Group<'_>) -> bool {
         let moves = matches!(self.mode, Mode::Rolling(..)) || self.env.is_unsettled();
         let lingers = |group: &Group<'_>| group.lingering > 0 || !group.old.is_empty();
@@ -340,8 +337,8 @@ impl<'a> Survey<'a> {
         asks.find_map(|ask| fleet.place(self.state, &ask).unplaced)
     }
 
-    /// How long connections may stay open to an instance that drains. Then it is stopped, and ends them itself in its stop
-    /// grace: one that declares more of that has connections that last. Where it is recreated, others wait for it.
+    /// How long connections to a draining instance may stay open before it is stopped. A longer stop grace indicates
+    /// long-lived connections. With `recreate`, new instances wait for it.
     pub(super) fn open_wait(&self, instance: &Instance) -> DurationMs {
         let process = self.state.releases.get(&instance.release);
         let process = process.and_then(|release| release.manifest.processes.get(&instance.process));

@@ -31,7 +31,7 @@ pub(crate) fn acceptable(state: &State, request: RequestId, context: &Context) -
     if request.time() > context.now.plus(limits::REQUEST_AHEAD) {
         return Err(Rejection::RequestAhead { request, now: context.now });
     }
-    // Only those that fill the memory wait until the horizon has moved.
+    // Only principals that fill the memory must wait for the horizon to move.
     match state.requests.are_crowded_by(context.actor, 2 * limits::VERDICTS) {
         true => Err(Rejection::Crowded),
         false => Ok(()),

@@ -12,7 +12,7 @@ use types::{AppId, DeployId, EnvId, NodeId, ReleaseId, RequestId, Timestamp, Tok
 pub enum Verdict {
     /// It was done; the events before this one with the same request are what it did.
     Executed(Done),
-    /// A rule said no.
+    /// A rule refused it.
     Refused {
         /// The problem code, as on the wire.
         code: String,

@@ -1,11 +1,9 @@
 //! Verdicts of requests, kept until the horizon passes them.
 //!
-//! A request id carries its birth time and ids sort by it, so the verdicts the horizon passes are the first
-//! ones of the map, and a forgotten id is refused by its age: forgetting never doubles. It moves forward, and
-//! back only where clocks were wrong and the log's time is corrected: never to before an id whose verdict was
-//! forgotten, unless that id is remembered as one that may not run. There is one horizon for all: the same
-//! request may come again with another token, or be voided by another server, so an id that one principal can
-//! no longer use is closed for all.
+//! Request ids sort by their creation time, so the horizon passes the first verdicts of the map, and a forgotten id is
+//! refused by its age and cannot run twice. The horizon moves back only when the log's time is corrected, and never
+//! past a forgotten id unless that id is recorded as voided. All principals share one horizon, because a request may be
+//! resent with another token or voided by another server.
 
 use super::Verdict;
 use crate::{
@@ -56,7 +54,7 @@ pub struct Requests {
     decided: OrdMap<RequestId, Kept>,
     per_principal: OrdMap<Actor, u64>,
     horizon: Timestamp,
-    /// The latest birth of an id whose verdict was forgotten.
+    /// The latest creation time of an id whose verdict was forgotten.
     forgotten: Timestamp,
 }
 
@@ -71,7 +69,7 @@ impl Requests {
         self.horizon
     }
 
-    /// The latest birth of an id whose verdict was forgotten: such an id may never run again.
+    /// The latest creation time of an id whose verdict was forgotten: such an id may never run again.
     pub const fn forgotten(&self) -> Timestamp {
         self.forgotten
     }
@@ -193,7 +191,7 @@ mod tests {
         assert!(!waits(2, 10) && !waits(3, 10), "one with less than its share, and one that is new");
     }
 
-    /// How it is kept in memory is no matter of a snapshot.
+    /// Snapshots do not depend on the in-memory form.
     #[test]
     fn a_snapshot_has_a_verdict_in_its_own_form() {
         type Stored = (Vec<(RequestId, Decided)>, Vec<(Actor, u64)>, Timestamp, Timestamp);

@@ -1,4 +1,4 @@
-//! Secrets: set, unset, taken back, and the rollouts that carry them.
+//! Secrets: set, unset, rollback, and the deploys that roll them out.
 //!
 //! `secrets_stay_home`: a bundle is changed with what was sealed for the very next version of that very
 //! environment, or it is not changed.
@@ -83,7 +83,7 @@ fn change(
     Ok(carried(state, env, version, &names, events, context))
 }
 
-/// Has the newest version carried to what was not placed with it. Mostly there is nothing like that.
+/// Rolls the newest version out to instances that lack it. Usually there are none.
 fn carry(state: &State, env: EnvId, base: u32, context: &Context) -> Result<Decision, Rejection> {
     let (found, label) = (find_env(state, env)?, state.env_label(env));
     let bundle = state.secrets.bundles.get(&env);
@@ -104,7 +104,7 @@ fn carry(state: &State, env: EnvId, base: u32, context: &Context) -> Result<Deci
     Ok(carried(state, env, base, &names, Vec::new(), context))
 }
 
-/// Whether a bundle is one that may be.
+/// Checks the limits of a bundle.
 fn bounded(sizes: &BTreeMap<&SecretKey, usize>) -> Result<(), Rejection> {
     let plain = |size: &usize| size.saturating_sub(limits::SECRET_SEAL);
     at_most("secrets of one environment", sizes.len(), limits::SECRETS)?;
@@ -115,7 +115,7 @@ fn bounded(sizes: &BTreeMap<&SecretKey, usize>) -> Result<(), Rejection> {
     at_most("bytes of the secrets of one environment", bytes, limits::SECRETS_BYTES)
 }
 
-/// Says no to a version that lacks what runs: its next instance could not be started.
+/// Rejects a version that lacks a secret which the running release needs to start instances.
 fn still_has(state: &State, env: EnvId, names: &BTreeSet<SecretKey>) -> Result<(), Rejection> {
     let found = find_env(state, env)?;
     let release = state.placed_for(found).and_then(|id| release_of(state, id));
@@ -132,7 +132,7 @@ fn release_of(state: &State, deploy: DeployId) -> Option<(ReleaseId, &Arc<Releas
     Some((id, state.releases.get(&id)?))
 }
 
-/// Has a new version carried to what runs: by the deploy that has waited for it, or by one of its own.
+/// Rolls a new version out, with the deploy that waited for it or with a new one.
 fn carried(
     state: &State,
     env: EnvId,
@@ -205,9 +205,8 @@ fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> R
     Ok(carried(state, env, version, &names, vec![happened(made)], context))
 }
 
-/// Where a way back leads that names no version: to what serves, while the newest is under way or has
-/// failed; else to the one before, and from one that went back itself further back. What was placed before there
-/// were secrets serves with version 0, which has none.
+/// The default target of a rollback: the serving version if the newest is being rolled out or has failed; otherwise the
+/// previous one, or further back after a rollback. Instances placed before there were secrets have the empty version 0.
 fn before(state: &State, env: EnvId, bundle: &Bundle) -> Option<u32> {
     let newest = bundle.newest();
     let serving = state.envs.get(&env)?.serving.and_then(|id| state.deploys.get(&id));
@@ -216,7 +215,7 @@ fn before(state: &State, env: EnvId, bundle: &Bundle) -> Option<u32> {
     serving.or_else(|| from.checked_sub(1).filter(|to| *to > 0))
 }
 
-/// The version is the one that was opened: another may have been made since.
+/// The version is the one that was decrypted: there may be a newer one.
 fn reveal(state: &State, env: EnvId, version: u32, name: &SecretKey) -> Result<Decision, Rejection> {
     let found = find_env(state, env)?;
     let opened = state.secrets.bundles.get(&env).and_then(|bundle| bundle.versions.get(&version));
@@ -236,7 +235,7 @@ fn make_key(state: &State, key: &Wrapped, context: &Context) -> Decision {
     done(vec![happened(SecretEvent::KeyMade { env: None, key: key.clone() })], "made the cluster's own key")
 }
 
-/// One that was wrapped anew meanwhile stays as it is.
+/// A key that was rewrapped meanwhile is left unchanged.
 fn wrap(state: &State, env: Option<EnvId>, was: KeyName, key: &Wrapped) -> Decision {
     let held = match env {
         Some(env) => state.secrets.bundles.get(&env).map(|bundle| &bundle.key),

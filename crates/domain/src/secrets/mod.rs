@@ -94,8 +94,7 @@ pub struct Wrapped {
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum SecretEvent {
-    /// An environment, or the cluster itself where none is named, got the key that its things are sealed
-    /// with.
+    /// An environment, or the cluster if none is named, got its data key.
     KeyMade { env: Option<EnvId>, key: Wrapped },
     /// The same key, wrapped by another master key.
     KeyWrapped { env: Option<EnvId>, key: Wrapped },
@@ -164,9 +163,9 @@ pub enum SecretsCommand {
     RollBack { env: EnvId, to: Option<u32> },
     /// A value of this version is about to be shown to a user.
     Reveal { env: EnvId, version: u32, name: SecretKey },
-    /// The key that the cluster's own things are sealed with; by the platform itself.
+    /// Creates the cluster's own data key; sent by the platform.
     MakeKey { key: Wrapped },
-    /// The data key that `was` wraps, wrapped anew.
+    /// The data key that `was` wraps, rewrapped.
     Wrap { env: Option<EnvId>, was: KeyName, key: Wrapped },
 }
 

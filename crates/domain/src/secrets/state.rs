@@ -11,7 +11,7 @@ use std::{
 };
 use types::{DeployId, EnvId, EventId, SecretKey, Timestamp, limits};
 
-/// One value of a bundle. It is sealed for the version that it came with, whichever have it since.
+/// One value of a bundle. It stays sealed for the version that set it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretValue {
     /// The version that it came with.
@@ -65,7 +65,7 @@ impl Bundle {
 /// All secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secrets {
-    /// The key that the cluster's own things are sealed with.
+    /// The cluster's own data key.
     pub own: Option<Wrapped>,
     /// Those of environments.
     pub bundles: OrdMap<EnvId, Arc<Bundle>>,

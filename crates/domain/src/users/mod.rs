@@ -18,6 +18,6 @@ pub enum UserCommand {
     Remove { person: PersonId },
     /// The user may log in as this identity of a provider, and as no other.
     Link { person: PersonId, identity: Identity },
-    /// The user can no longer log in by way of a provider.
+    /// The user can no longer log in through a provider.
     Unlink { person: PersonId },
 }

@@ -21,7 +21,7 @@ pub struct Person {
     pub hash: String,
     /// The event that last set its password. Sessions with an older one are closed.
     pub password: EventId,
-    /// The identity with which it can log in by way of a provider.
+    /// The identity with which it can log in through a provider.
     pub link: Option<Link>,
     /// The event that last changed it.
     pub changed: EventId,

@@ -1,4 +1,4 @@
-//! What only shows from inside: who waits for whom when a log is let go.
+//! Faults visible only from inside: who waits for whom when a log is dropped.
 
 #![expect(clippy::disallowed_methods, reason = "a test that waits for a real thread, and for real time")]
 
@@ -74,7 +74,7 @@ fn a_log_that_consensus_held_for_a_while_is_closed_when_its_last_handle_goes() {
     }
 }
 
-/// As the thread of consensus does when everybody else is gone.
+/// As the consensus thread does when all other handles are gone.
 #[test]
 fn consensus_that_is_the_last_to_hold_a_log_does_not_wait_for_itself() {
     let (disk, log) = alone();

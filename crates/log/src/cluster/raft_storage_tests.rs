@@ -1,9 +1,8 @@
 //! openraft's own suite for storage, test by test, on our log in a directory of its own.
 //!
-//! The suite wants two things that a member never does, and gets them from stand-ins here: entries
-//! that are forgotten ([`Forgetful`]; from_raft_index are for ever, so the adapter refuses), and a state machine
-//! that is fed what is in no log ([`Fed`]; from_raft_index shows what its log has committed). The tests of
-//! snapshots are left out for the same reason: none travels.
+//! The suite needs two things that a member never does, which stand-ins provide here: purging entries ([`Forgetful`];
+//! ours are kept forever, so the adapter refuses), and a state machine fed with entries from no log ([`Fed`]; ours
+//! shows what its log has committed). Snapshot tests are left out, because snapshots are never sent.
 
 use super::{
     raft_storage::RaftStorage,
@@ -35,7 +34,7 @@ use types::{EventId, NodeId};
 struct Forgetful {
     storage: RaftStorage,
     upto: Arc<Mutex<Option<LogId<Leader>>>>,
-    /// Entries before this index are from_raft_index, to fill a gap.
+    /// Entries before this index are ours, to fill a gap.
     hidden: Arc<Mutex<u64>>,
 }
 

@@ -237,7 +237,7 @@ impl Life {
         if random.percent(50) {
             log.note_committed().expect("noted");
         }
-        // A process that is killed, or one that stops well.
+        // A process that is killed, or one that stops cleanly.
         let disk = if random.percent(50) { disk.copy() } else { disk };
         drop(log);
         Self { disk, others, had, committed, vote, incarnations: Cell::new(0) }
@@ -387,7 +387,7 @@ fn fm_cfg6_a_member_with_less_after_its_repair_is_no_older_copy() {
     panic!("{shorter} of them had more than the leader");
 }
 
-/// Cut short at any write, it leaves a log that does not open, or one that is whole; and it goes on.
+/// Interrupted at any write, it leaves a log that does not open or one that is complete, and the repair resumes.
 #[test]
 fn fm_cfg6_a_repair_that_is_cut_short_anywhere_is_marked_or_whole() {
     let mut cuts = 0;
@@ -481,7 +481,7 @@ fn what_cannot_be_repaired_says_why_and_changes_nothing() {
     };
     assert!(matches!(refused(&copy), VoteError::Damaged { .. }));
     assert!(is_damaged(&copy));
-    // So is one that is gone: every start has seen to it that there is one.
+    // So is a missing one: every start ensures that it exists.
     let copy = life.disk.copy();
     copy.remove(&vote).expect("removes");
     assert!(matches!(refused(&copy), VoteError::Missing { .. }));

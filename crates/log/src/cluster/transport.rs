@@ -1,4 +1,4 @@
-//! Messages between members: how they are written, and the door through which they go.
+//! Messages between members: their encoding, and the transport trait.
 //!
 //! ```text
 //! version u8, kind u8, sender [u8;16], its start: count u64, nonce [u8;16],

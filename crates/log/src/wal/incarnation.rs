@@ -9,12 +9,12 @@
 //! - Its contents: peers remember the votes and acknowledgements they received, and refuse an incarnation that starts
 //!   with less, however recent it is.
 //!
-//! A member that was only cut short by a crash is never refused: what it promised was durable before it said
-//! so. Its log may have become shorter since, but only under a leader of a later term, whose term it has voted
-//! for by then; so what is compared is the last vote first, and the end of the log for an equal one.
+//! A member that merely crashed is never refused: its promises were durable before it made them. Its log may have
+//! shrunk since, but only under a later leader, in whose term it has voted by then. So the last vote is compared first,
+//! and the end of the log only for equal votes.
 //!
-//! What is remembered of promises is noted on disk together with incarnations, and at an orderly stop. A peer that
-//! crashes may have forgotten some, and one that was away never knew: it believes an older copy.
+//! Promises are written to disk together with incarnations, and at a clean shutdown. A peer that crashed may have
+//! forgotten some, and one that was away never knew them: such a peer accepts an older copy.
 
 use super::{
     format::unchecked,

@@ -5,7 +5,7 @@
 //!   peer/ ────┼─► opening ─► ClusterLog ◄──────── door ◄── other members, over TLS
 //!   log/ ─────┘                 ▲                  │ consensus │ HTTP forwarded │ reports │ joining
 //!                               │                  ▼
-//!   membership: what the log says of who is a member, made so in consensus by whoever leads
+//!   membership: the log's list of members, which the leader applies to consensus
 //! ```
 //!
 //! One code path for one member and for many: a server without [`Settings`] is a cluster of one that listens for no

@@ -3,7 +3,7 @@
 //! ```text
 //! peer/                for its owner only, as are the files
 //!   ca.pem             the authority's certificate; its name is the cluster's id
-//!   ca.key             its key: whoever has it can be any member
+//!   ca.key             its key, which can impersonate any member
 //!   member.pem         this member's certificate, which names it and nothing else
 //!   member.key         that certificate's key
 //! ```

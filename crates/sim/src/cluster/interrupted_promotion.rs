@@ -1,7 +1,7 @@
 //! A leader change that is interrupted by a power loss at one chosen disk operation.
 //!
 //! ```text
-//!   formed, written ─► the primary is cut off with a write that nobody else has
+//!   formed, written ─► the primary is cut off with a write that no other member has
 //!       ─► another is promoted ─► the n-th operation of a disk: no power ─► all is well again ─► one authority?
 //! ```
 //!

@@ -1,7 +1,7 @@
 //! Membership, and operators who change it at any moment.
 //!
 //! ```text
-//!   operator ─► the log says who was let in and who was removed ─► whoever leads brings consensus in step
+//!   operator ─► the log records admissions and removals ─► the leader updates consensus
 //! ```
 //!
 //! This is what servers do, without the peer protocol. An operator who gets no response repeats the same request until

@@ -1,4 +1,4 @@
-//! Changes: from a draft to a release, each step by the rules that hold when it is taken.
+//! Changes: from a draft to a release, each step under the rules in force at that time.
 
 use super::{
     author_of, check_length, check_text, event, find_change, find_namespace, one_event,
@@ -36,7 +36,7 @@ pub(super) fn draft(
     let count = state.config.open_of(namespace).count() as u64;
     at_most(format!("open changes of {}", found.path), count + 1, limits::CONFIG_OPEN_CHANGES as u64)?;
     let edits = prepare_edits(state, (namespace, found), edits)?;
-    // What is proposed takes room as what is published does.
+    // Proposed values count towards the limits like published ones.
     has_room(state, found, edits.iter().map(Based::size).sum())?;
     let change = ChangeId::from_parts(context.now, context.dice(0));
     let summary = format!("drafted {change} for {}", found.path);
@@ -87,12 +87,12 @@ impl Case<'_> {
         self.change.namespace
     }
 
-    /// What it is called where people read what was done.
+    /// Its name in summaries.
     fn label(&self) -> String {
         format!("{} of {}", self.id, self.namespace.path)
     }
 
-    /// The life cycle lets it go there, or says why not.
+    /// Checks that the lifecycle allows this transition.
     fn may_go(&self, to: Stage, cannot: &'static str) -> Result<(), Rejection> {
         if self.change.stage != to && self.change.stage.may_go(to) {
             return Ok(());
@@ -193,7 +193,7 @@ impl Case<'_> {
         Ok(one_event(comment, format!("commented on {}", self.label())))
     }
 
-    /// Whether what a reviewer looked at is what the change is.
+    /// Checks that the reviewed revision is the current one.
     fn check_revision(&self, seen: u32) -> Result<(), Rejection> {
         match self.change.revision == seen {
             true => Ok(()),
@@ -328,7 +328,7 @@ impl Case<'_> {
         let loud = loud.unwrap_or_default();
         let summary = format!("published {change}{loud}: release {release} of {}", self.namespace.path);
         let published = ConfigEvent::Published { change, namespace, by, release, break_glass };
-        // What was proposed has its room, and older values that are still read take it over.
+        // The proposed values already count towards the limits; the previous values take over that room.
         let begun = rollout_event(self.namespace, (namespace, by), stages);
         let events: Vec<Event> = begun.into_iter().chain([event(published)]).chain(others).collect();
         Ok(done(events, summary))
@@ -352,7 +352,7 @@ impl Case<'_> {
         };
         match publish() {
             Ok(published) => published,
-            // It is tried again in a moment, and goes on with the rest of them.
+            // It is retried shortly, and continues with the remaining schemas.
             Err(why) if why.is_undecided() => done(Vec::new(), "waits until schemas are read"),
             Err(why) => {
                 let (change, namespace, why) = (self.id, self.at(), Arc::from(why.to_string()));

@@ -113,7 +113,7 @@ fn find_namespace(state: &State, id: NamespaceId) -> Result<&Arc<Namespace>, Rej
     state.config.namespaces.get(&id).ok_or_else(|| missing(format!("namespace {id}")))
 }
 
-/// What a namespace says of itself was changed last by one of the events that were looked at.
+/// Checks that the namespace was last changed by one of the expected events.
 fn check_unchanged(found: &Namespace, expect: Option<&[EventId]>) -> Result<(), Rejection> {
     if expect.is_none_or(|seen| seen.contains(&found.changed)) {
         return Ok(());

@@ -79,7 +79,7 @@ pub(super) fn set(
     let newer = settings.as_deref().cloned().unwrap_or_default();
     let settings = Arc::new(found.settings.with(&newer, inherit));
     check_length("a description", &description, limits::CONFIG_DESCRIPTION)?;
-    // What stays is not looked at again: a reviewer named there may have left the org since.
+    // Unchanged settings are not checked again: a reviewer named there may have left the org.
     check_settings(state, found.org, &newer, writers.as_ref())?;
     let own = found.writers.as_ref().filter(|_| !inherit.contains(&Setting::Writers));
     let writers = writers.as_ref().or(own).cloned();
@@ -99,7 +99,7 @@ pub(super) fn set(
     Ok(done(set.into_iter().chain(writers).map(event).collect(), summary))
 }
 
-/// How values change in a namespace that inherits from `parent` and says this of itself.
+/// The review rules of a namespace with this parent and these settings.
 fn rules(state: &State, parent: Option<NamespaceId>, own: &Settings) -> Rules {
     let above = parent.into_iter().flat_map(|parent| state.config.chain(parent));
     let above = above.map(|(_, found)| &*found.settings);

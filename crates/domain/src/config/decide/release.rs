@@ -1,4 +1,4 @@
-//! Releases: what is looked at whenever something is published, and direct writes.
+//! Releases: the checks before any publication, and direct writes.
 
 use super::{
     author_of, check_length, event, find_namespace, review::require_writer, rollouts::rollout_event, schema,
@@ -14,7 +14,7 @@ use crate::{
 use std::{collections::BTreeSet, sync::Arc};
 use types::{ChangeId, ConfigKey, NamespaceId, Stages, limits};
 
-/// Writes values where no review is asked for: all of them, or none.
+/// Writes values atomically, where no review is required.
 pub(super) fn write(
     state: &State,
     namespace: NamespaceId,
@@ -53,7 +53,7 @@ pub(super) fn write(
     Ok(done(begun.into_iter().chain([event(written)]).chain(others).collect(), summary))
 }
 
-/// Edits on the versions that are there, each looked at by itself.
+/// Bases the edits on the current versions, and checks each one.
 pub(super) fn prepare_edits(
     state: &State,
     (namespace, found): (NamespaceId, &Namespace),
@@ -105,7 +105,7 @@ pub(super) fn check_versions(
     }
 }
 
-/// The version of a key, if it is another one than is wanted.
+/// The version of a key, if it differs from the expected one.
 fn other_than(found: &Namespace, key: &ConfigKey, wanted: u32) -> Option<Mismatch> {
     let entry = found.entries.get(key);
     let version = entry.map_or(0, |entry| entry.version);
@@ -114,7 +114,7 @@ fn other_than(found: &Namespace, key: &ConfigKey, wanted: u32) -> Option<Mismatc
     (!is_met).then(|| Mismatch { key: key.clone(), wanted, found: version })
 }
 
-/// The value that holds is the one that was looked at.
+/// Checks that the effective value is the expected one.
 fn check_expected(
     state: &State,
     namespace: NamespaceId,
@@ -150,7 +150,7 @@ fn changes_something(entry: Option<&Entry>, put: &Put) -> bool {
     }
 }
 
-/// The edits whose key is not in the version any more that they were made on.
+/// The edits whose base version is no longer current.
 pub(super) fn outdated<'e>(found: &Namespace, edits: impl Iterator<Item = &'e Based>) -> Vec<Mismatch> {
     let version = |key| found.entries.get(key).map_or(0, |entry: &Entry| entry.version);
     let stale = edits.filter(|edit| version(&edit.key) != edit.base);
@@ -159,8 +159,7 @@ pub(super) fn outdated<'e>(found: &Namespace, edits: impl Iterator<Item = &'e Ba
         .collect()
 }
 
-/// Whether these edits may be the next release: within limits, as the schema says. What it does to
-/// other changes that rest on the same keys comes back as events.
+/// Checks these edits against limits and schemas. Returns the events for other changes that are based on the same keys.
 pub(super) fn may_release(
     state: &State,
     namespace: NamespaceId,
@@ -177,7 +176,7 @@ pub(super) fn may_release(
     Ok(reopened(state, namespace, found.release + 1, edits, own))
 }
 
-/// Whether an org has room for so many bytes more.
+/// Checks that an org has room for this many more bytes.
 pub(super) fn has_room(state: &State, found: &Namespace, more: u64) -> Result<(), Rejection> {
     let used = state.config.usage.get(&found.org).map_or(0, |usage| usage.bytes);
     at_most("bytes of values and schemas of an org", used + more, limits::CONFIG_ORG_BYTES.bytes())
@@ -205,7 +204,7 @@ fn fits(
             bytes += value.size();
         }
     }
-    // Whatever makes less of it may go through, also where there is too much.
+    // A reduction is always allowed, even above the limit.
     if values > found.values {
         at_most(format!("values of {}", found.path), u64::from(values), u64::from(policy.entries))?;
     }
@@ -220,7 +219,7 @@ fn fits(
     Ok(())
 }
 
-/// What becomes of the changes under review that rest on the same keys: their approvals are void.
+/// Voids the approvals of changes under review that are based on the same keys.
 pub(super) fn reopened(
     state: &State,
     namespace: NamespaceId,

@@ -1,4 +1,4 @@
-//! Rights of writers and reviewers, by the settings that hold in a namespace when it is decided.
+//! Permissions of writers and reviewers, by the namespace's effective settings at decision time.
 
 use super::{actor_person, author_of, find_namespace};
 use crate::{

@@ -1,4 +1,4 @@
-//! Releases that go out in stages: begun, moved on, paused, finished, aborted.
+//! Staged rollouts: start, advance, pause, finish, abort.
 
 use super::{
     author_of, check_length, check_text, event, find_namespace, one_event,
@@ -16,7 +16,7 @@ use crate::{
 use std::sync::Arc;
 use types::{NamespaceId, Stages, Timestamp, limits};
 
-/// What stands before a release that goes out in stages.
+/// The event that precedes a staged release.
 pub(super) fn rollout_event(
     found: &Namespace,
     (namespace, by): (NamespaceId, Who),
@@ -111,7 +111,7 @@ fn promote(
         let seen = format!("stage {} of release {release}", u32::from(seen) + 1);
         return Err(moved_on(found, rollout, seen));
     }
-    // Who paused it, or the trouble that did, has the last word before the platform.
+    // The platform never overrides a pause.
     if by == Who::Platform && rollout.paused.is_some() {
         let what = format!("release {release} of {path}");
         return Err(conflict(what, "paused", "be promoted by the platform"));
@@ -125,7 +125,7 @@ fn promote(
     Ok(one_event(advanced, format!("release {release} of {path} is in stage {}", stage + 1)))
 }
 
-/// Neither limits nor schemas stand in the way back: what was there before was within them.
+/// An abort skips limits and schemas: the previous values satisfied them.
 fn abort(
     state: &State,
     namespace: NamespaceId,

@@ -1,4 +1,4 @@
-//! Schemas: bound to a namespace, and what holding one against values finds.
+//! Setting schemas, and validating values against them.
 
 use super::{find_namespace, one_event, release::has_room};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 use std::sync::Arc;
 use types::{ConfigKey, EventId, NamespaceId, NamespacePath, limits};
 
-/// Steps that it takes to find out whether a value is inherited further down, about.
+/// The approximate steps for checking whether a descendant inherits a value.
 const LOOKED: u64 = 100;
 
 /// Something that a schema would break.
@@ -23,7 +23,7 @@ pub(crate) struct Broken {
     pub(crate) why: String,
 }
 
-/// Binds a schema to a namespace, or takes its own away: then the one above it holds there.
+/// Sets a namespace's schema, or removes it so that the inherited one applies.
 pub(super) fn set(
     state: &State,
     namespace: NamespaceId,
@@ -67,8 +67,8 @@ fn listed(broken: &[Broken]) -> String {
     texts.join("; ")
 }
 
-/// What a schema would break where it would hold: in the namespace, with what that inherits, and in those that
-/// inherit it. At most so many places as one answer lists, and a last one that says that there are more.
+/// The violations that a schema would have in the namespace, including inherited values, and in its descendants.
+/// Limited to what one response lists, plus a last entry that says there are more.
 pub(crate) fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Broken> {
     let mut broken = Vec::new();
     let (mut left, mut work, mut looked) = (limits::CONFIG_SCHEMA_VALUES, 0, 0);
@@ -84,7 +84,7 @@ pub(crate) fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema
     while let Some(id) = waiting.pop() {
         let Some(found) = config.namespaces.get(&id) else { continue };
         let place = |key: &ConfigKey| format!("{} {key}", found.path);
-        // What comes from above comes through the first one, and is looked at there.
+        // Inherited values pass through the first namespace, and are checked there.
         let inherited = (id == namespace).then(|| config.inherited(id)).into_iter().flatten();
         for (key, value) in found.held().chain(inherited.map(|(_, key, value)| (key, value))) {
             work += schema.work(key, value);
@@ -111,8 +111,8 @@ pub(crate) fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema
     broken
 }
 
-/// The schema that holds in a namespace, and those that others further down have of their own: for each where it
-/// holds, and the path of the namespace that has it.
+/// The effective schema of a namespace and the own schemas of its descendants, each with where it applies and the path
+/// of its owner.
 fn concerned(
     config: &Config,
     namespace: NamespaceId,
@@ -123,8 +123,8 @@ fn concerned(
     here.into_iter().chain(below).filter_map(move |(id, owner, schema)| Some((id, path(owner)?, schema)))
 }
 
-/// Whether a namespace may inherit from elsewhere, which makes `after` of all: nothing that is required is lost, and
-/// schemas allow what newly shows, there and further down.
+/// Checks a change of inheritance that results in `after`: no required value is lost, and newly visible values are
+/// valid, there and in descendants.
 pub(super) fn allows_move(state: &State, after: &Config, namespace: NamespaceId) -> Result<(), Rejection> {
     if concerned(after, namespace).next().is_none() {
         return Ok(());
@@ -137,7 +137,7 @@ pub(super) fn allows_move(state: &State, after: &Config, namespace: NamespaceId)
     fits(after, namespace, &shown.map(|(_, key, value)| (key, value)).collect::<Vec<_>>())
 }
 
-/// Says no where a namespace would come under another schema with what is to be, and that breaks values there.
+/// Rejects a change that would put a namespace under another schema that its values violate.
 fn check_new_schema(state: &State, after: &Config, namespace: NamespaceId) -> Result<(), Rejection> {
     let Some((owner, schema)) = after.schema(namespace) else { return Ok(()) };
     let held = state.config.schema(namespace);
@@ -181,8 +181,7 @@ pub(super) fn check(state: &State, namespace: NamespaceId, edits: &[&Based]) -> 
     check_required(state, &after, namespace, Some(&gone))
 }
 
-/// What shows where an edit is made: its value, or the one above that nothing hides any more. There are two while a
-/// release goes out there.
+/// The values that an edit makes visible: its own, or the inherited one. There are two during a rollout.
 fn shown_by<'c>(
     config: &'c Config,
     namespace: NamespaceId,
@@ -202,8 +201,8 @@ fn shown_by<'c>(
     values.into_iter().map(|value| (key, value)).collect()
 }
 
-/// Says no where a namespace, or one that inherits from it, would lose a value that the schema there requires: one of
-/// those that are `gone`, or any if that is not known. Nothing else is decided meanwhile, so there is a bound.
+/// Rejects a change by which a namespace or a descendant would lose a required value: one of `gone`, or any if that is
+/// unknown. The work is bounded, because it blocks other decisions.
 fn check_required(
     state: &State,
     after: &Config,
@@ -233,7 +232,7 @@ fn check_required(
     Ok(())
 }
 
-/// Steps that schemas take for one command. Nothing else is decided meanwhile, so there is a bound.
+/// The validation steps of one command. They are bounded, because they block other decisions.
 struct Steps(u64);
 
 impl Steps {
@@ -245,8 +244,7 @@ impl Steps {
     }
 }
 
-/// Whether schemas allow values that newly show in a namespace: the one that holds there, and each one further down
-/// where nothing hides them.
+/// Checks newly visible values against the namespace's schema, and those of descendants that do not override them.
 fn fits(
     config: &Config,
     namespace: NamespaceId,

@@ -10,7 +10,7 @@
 //! Everything that is not published can be withdrawn. Invariants:
 //! - an approval is of one content: the hash over every edit and the version it was made on. What
 //!   changes an edit, or moves such a version, takes the approvals away in the same batch.
-//! - what is published is what was approved, as it stands; but for a break-glass, which says so.
+//! - exactly the approved content is published, except by a recorded break-glass.
 
 use crate::config::{Based, Stage, Who};
 use imbl::OrdMap;
@@ -62,11 +62,11 @@ impl Stage {
 pub struct Proposed {
     /// The edit.
     pub edit: Based,
-    /// Where it stands in the log.
+    /// Its position in the log.
     pub event: EventId,
 }
 
-/// A yes of a reviewer to the content as it was submitted last.
+/// A reviewer's approval of the last submitted content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
     /// Whose.
@@ -80,7 +80,7 @@ pub struct Approval {
 pub struct Schedule {
     /// When it is published.
     pub at: Timestamp,
-    /// Who said so, and publishes it.
+    /// Who scheduled it, and counts as its publisher.
     pub by: Who,
 }
 

@@ -38,7 +38,7 @@ pub enum Held {
     Inherited,
 }
 
-/// A key of a namespace, and what became of it last.
+/// A key of a namespace, and its latest state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// How often it was published: 1, 2, 3, …
@@ -80,7 +80,7 @@ pub struct Namespace {
     pub schema: Option<(Schema, EventId)>,
     /// How its releases go out, if it says so.
     pub stages: Option<Stages>,
-    /// The newest release, while not everybody has it.
+    /// The newest release, while it is being rolled out.
     pub rollout: Option<Arc<Rollout>>,
     /// Every key that it ever had.
     pub entries: OrdMap<ConfigKey, Entry>,
@@ -123,22 +123,22 @@ impl Namespace {
     }
 }
 
-/// The settings that hold in a namespace, its own and inherited ones.
+/// The effective settings of a namespace, own and inherited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Whether values may be written directly: unless it is said, where no review is asked for.
+    /// Whether values may be written directly. The default is yes if no review is required.
     pub direct: bool,
     /// How many approvals a change needs.
     pub approvals: u8,
-    /// Whether only members approve, and never what they wrote.
+    /// Whether only users may approve, and never their own changes.
     pub four_eyes: bool,
     /// Who approves and publishes.
     pub reviewers: Reviewers,
     /// Who writes values, and drafts changes.
     pub writers: Reviewers,
-    /// At most so many values.
+    /// The maximum number of values.
     pub entries: u32,
-    /// At most so many bytes of values.
+    /// The maximum total size of values.
     pub bytes: u64,
     /// How releases go out.
     pub stages: Stages,
@@ -176,7 +176,7 @@ pub struct Config {
     pub touched: OrdSet<(NamespaceId, ConfigKey, ChangeId)>,
     /// Changes that are scheduled, the first due first.
     pub due: OrdSet<(Timestamp, ChangeId)>,
-    /// Namespaces with a release that goes out in stages.
+    /// Namespaces with a rollout in progress.
     pub staged: OrdSet<NamespaceId>,
 }
 
@@ -199,7 +199,7 @@ impl Config {
             .take(limits::CONFIG_CHAIN)
     }
 
-    /// The settings that hold in a namespace: each from the nearest that says it.
+    /// The effective settings of a namespace, each from the nearest one that sets it.
     pub fn policy(&self, id: NamespaceId) -> Policy {
         let parent = self.namespaces.get(&id).and_then(|found| found.parent);
         let chain: Vec<&Settings> = self.chain(id).map(|(_, namespace)| &*namespace.settings).collect();
@@ -217,7 +217,7 @@ impl Config {
         }
     }
 
-    /// The schema that holds in a namespace, and whose it is.
+    /// The effective schema of a namespace, and the namespace that defines it.
     pub fn schema(&self, id: NamespaceId) -> Option<(NamespaceId, &Schema)> {
         self.chain(id).find_map(|(id, namespace)| Some((id, &namespace.schema.as_ref()?.0)))
     }
@@ -467,7 +467,7 @@ impl Config {
         self.index(id);
     }
 
-    /// Whatever happens to a change that stays.
+    /// Applies an event that leaves a change open.
     fn apply_step(&mut self, event: &ConfigEvent, envelope: &Envelope) {
         let Some(id) = event.change().filter(|id| self.changes.contains_key(id)) else { return };
         self.unindex(id);
@@ -556,12 +556,12 @@ impl Change {
 }
 
 impl Reviewers {
-    /// Who reviews where nothing is said about it.
+    /// The default reviewers.
     pub fn by_role() -> Self {
         Self { roles: BTreeSet::from([Role::Owner, Role::Admin, Role::Operator]), people: BTreeSet::new() }
     }
 
-    /// Who writes where nothing is said about it.
+    /// The default writers.
     pub fn writers_by_role() -> Self {
         Self { roles: BTreeSet::from(WRITERS), people: BTreeSet::new() }
     }

@@ -28,7 +28,7 @@ impl<'r> From<Option<&'r str>> for Reader<'r> {
 pub enum Layer<'c> {
     /// Its value holds.
     Holds(&'c Entry),
-    /// It has a value, and a nearer namespace says something else.
+    /// It has a value that a nearer namespace overrides.
     Shadowed(&'c Entry),
     /// It hides what would be inherited from further away.
     Deletes(&'c Entry),
@@ -43,7 +43,7 @@ pub enum Layer<'c> {
 struct Side<'c> {
     id: NamespaceId,
     namespace: &'c Namespace,
-    /// What goes out and has not reached the reader.
+    /// The rollout that has not reached the reader, if any.
     unreached: Option<&'c Rollout>,
 }
 
@@ -75,8 +75,8 @@ impl<'c> Seen<'c> {
         }
     }
 
-    /// What tells it from everything else that the same reader has seen: of each namespace the event that made
-    /// the release that is read, and the one that last changed the namespace itself.
+    /// Identifies this state for one reader: for each namespace, the event of the release that is read and the event
+    /// that last changed the namespace itself.
     pub fn made(&self) -> impl Iterator<Item = (EventId, EventId)> {
         self.0.iter().map(|side| {
             let released = side.unreached.map_or(side.namespace.released, |rollout| rollout.older.1);
@@ -84,7 +84,7 @@ impl<'c> Seen<'c> {
         })
     }
 
-    /// The value that holds for a key, and where it comes from.
+    /// The effective value of a key, and its namespace.
     pub fn effective(&self, key: &ConfigKey) -> Option<(NamespaceId, &'c Entry)> {
         for side in &self.0 {
             match side.entry(key).map(|entry| (entry, &entry.held)) {
@@ -96,13 +96,13 @@ impl<'c> Seen<'c> {
         None
     }
 
-    /// The namespace whose value would hold for a key if the nearest one that says anything of it did not.
+    /// The namespace whose value would be effective without the nearest override.
     pub fn shadowed(&self, key: &ConfigKey) -> Option<NamespaceId> {
         let next = self.0.iter().filter(|side| side.has_a_say(key)).nth(1)?;
         next.entry(key)?.value().map(|_| next.id)
     }
 
-    /// Whether a value that a namespace of the chain has for a key is read here: no nearer one says anything of it.
+    /// Whether the value of a key in this namespace of the chain is effective, with no nearer override.
     pub fn reads(&self, from: NamespaceId, key: &ConfigKey) -> bool {
         let first = self.0.iter().find(|side| side.id == from || side.has_a_say(key));
         first.is_some_and(|side| side.id == from)
@@ -135,7 +135,7 @@ impl<'c> Seen<'c> {
         }
     }
 
-    /// What each namespace of the chain says of a key, the nearest first.
+    /// The state of a key in each namespace of the chain, nearest first.
     pub fn layers(&self, key: &ConfigKey) -> Vec<(NamespaceId, Layer<'c>)> {
         let mut decided = false;
         let mut layers = Vec::new();
@@ -157,8 +157,7 @@ impl<'c> Seen<'c> {
 }
 
 impl Config {
-    /// The namespaces that would be left hanging without one: those that inherit from it, and those whose
-    /// paths go on from its own.
+    /// The namespaces that depend on this one: those that inherit from it, and those below its path.
     pub fn resting_on(&self, id: NamespaceId) -> impl Iterator<Item = &NamespacePath> {
         let own = self.namespaces.get(&id).map(|found| (found.org, found.path.clone()));
         let children = self.children_of(id).filter_map(move |child| Some(&self.namespaces.get(&child)?.path));
@@ -180,7 +179,7 @@ impl Config {
         Seen(sides.collect())
     }
 
-    /// The same as those see it who have nothing of what goes out, and those who have all of it.
+    /// The same for readers without any current rollout, and for readers with all of them.
     pub fn seen_by_all(&self, id: NamespaceId) -> [Seen<'_>; 2] {
         [Reader::Anybody, Reader::Newest].map(|reader| self.seen(id, reader))
     }

@@ -2,7 +2,7 @@
 //!
 //! During a rollout a namespace keeps the previous value of each changed key. A client reads all of the
 //! release or nothing of it. Invariants:
-//! - who has it keeps it: stages only grow, and a client's place in a hundred is the same in all of them.
+//! - a client that has the release keeps it: stages only grow, and a client's bucket is the same in all of them.
 //! - a namespace has one at the most, and no other release while it has one; an abort ends it with a release
 //!   that is what was there before.
 
@@ -28,7 +28,7 @@ pub struct Rollout {
     pub stages: Stages,
     /// Where it is, counted from zero.
     pub stage: u8,
-    /// When it came there, or went on after a pause.
+    /// When it entered this stage, or was resumed.
     pub since: Timestamp,
     /// When it entered each stage, up to the one where it is.
     pub entered: Vec<Timestamp>,
@@ -46,9 +46,9 @@ pub struct Rollout {
     pub changed: EventId,
 }
 
-/// The place of a client in a hundred, from 0 to 99, for one release of a namespace: the first eight bytes of
-/// the SHA-256 of the namespace's id, the release's number and the client's id, each on a line of its own,
-/// as a number with its big end first, modulo 100. A stage of 10% has the places below 10.
+/// The bucket of a client, from 0 to 99, for one release of a namespace. The namespace id, release number and client id
+/// are hashed with SHA-256, each on its own line; the first eight bytes are read big-endian, modulo 100. A stage of 10%
+/// has the buckets below 10.
 pub fn bucket(namespace: NamespaceId, release: u32, client: &str) -> u8 {
     let digest = Sha256::digest(format!("{namespace}\n{release}\n{client}"));
     let first = digest.first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -145,7 +145,7 @@ impl Config {
         Some(ended)
     }
 
-    /// The next release is what was there before the one that went out.
+    /// Creates a release that restores the values from before the rollout.
     fn restore(&mut self, id: NamespaceId, release: u32, envelope: &Envelope) {
         let Some(ended) = self.end_rollout(id) else { return };
         let Some(found) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };

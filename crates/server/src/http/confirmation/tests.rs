@@ -1,4 +1,4 @@
-//! The guard behind a real listener: one act, the house's own gate and rim, the real client.
+//! Confirmations behind a real listener: one act, the production layers, the real client.
 
 use super::*;
 use crate::{
@@ -485,7 +485,7 @@ async fn a_journal_that_takes_nothing_refuses_every_guarded_act() {
     let refused = world.confirm("ann", &token, &body()).await.expect_err("not written down");
     assert_eq!((refused.code, refused.outcome), (Code::Unavailable, api::Outcome::NotExecuted));
     assert!(refused.detail.contains("written down"), "{}", refused.detail);
-    // It was not done and its token is gone; the next one is written down where the lost one stood.
+    // It was not executed and its token is gone; the next one is recorded in place of the lost line.
     world.confirm("ann", &token, &body()).await.expect_err("used up");
     let token = world.explain("ann", &body()).await.token;
     world.confirm("ann", &token, &body()).await.expect("the disk does what it is asked again");
@@ -546,7 +546,7 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 async fn whoever_hangs_up_while_the_confirmation_becomes_durable_stops_nothing() {
     let world = World::start().await;
     let token = world.client("ann").explain_act(RUN, world.id(), &body()).await.expect("explained").token;
-    // The disk stands still until it is let go.
+    // The disk blocks until it is released.
     let (disk, (let_go, held)) = (world.disk.clone(), std::sync::mpsc::sync_channel::<()>(1));
     let (stands, still) = tokio::sync::oneshot::channel();
     let holder = std::thread::spawn(move || {

@@ -334,7 +334,7 @@ mod tests {
     use crate::http::{ApiError, confirmation::tests::World, operation_by_path};
     use axum::{http::header, response::IntoResponse};
 
-    /// A write that another member has to answer, when it is known here already: it is not let in yet.
+    /// A write that another member has to answer, when it is known here already: it is not authorized yet.
     fn watched(http: &Http, token: Option<&str>) -> Watched {
         let request = Request::builder().method("POST").uri(at::TOKENS.path());
         let request = match token {

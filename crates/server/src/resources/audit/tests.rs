@@ -153,7 +153,7 @@ fn what_was_read_of_a_journal_is_known_while_its_member_is_away_and_has_no_gap()
     mirrors.note(ONE, 2, &piece(&all, 2, 2), Timestamp::from_ms(10));
     let (known, to, read) = mirrors.after(ONE, Some(3), &filter).expect("something");
     assert_eq!((known.rows.len(), known.reached, to, read), (1, 4, 4, Timestamp::from_ms(10)));
-    // From before what is known nothing is told, and the reader stays where he is.
+    // Nothing is returned from before the known lines, and the reader's position is unchanged.
     let (known, ..) = mirrors.after(ONE, Some(1), &filter).expect("something");
     assert_eq!((known.rows.len(), known.reached), (0, 1));
     mirrors.note(ONE, 4, &piece(&all, 4, 2), Timestamp::from_ms(11));

@@ -1,4 +1,4 @@
-//! Handing the lead over, and fencing.
+//! Leadership transfer and fencing.
 
 use super::{Executor, cluster, elsewhere, name_of, named};
 use crate::{

@@ -86,8 +86,8 @@ pub(crate) async fn write(write: Write<StagedWriteRequest>, place: NamespaceRef)
     Ok(with_conditions(command, namespace, only_if))
 }
 
-/// Refuses numbers as client names: `10` without `%` would match no client, and then the release would go to
-/// everybody.
+/// Refuses numbers as client names: `10` without `%` would match no client, and then the release would go to all
+/// clients.
 pub(crate) fn check_stages(stages: Stages) -> Result<Stages> {
     let is_number = |client: &&ClientId| client.as_str().bytes().all(|byte| byte.is_ascii_digit());
     let number = stages.as_slice().iter().flat_map(|stage| &stage.clients).find(is_number).cloned();

@@ -1,4 +1,4 @@
-//! What a watch is woken by, and how often news are written out, over a log in memory.
+//! What wakes a watch, and how often updates are serialized, over an in-memory log.
 
 use super::*;
 use crate::core::Answer;
@@ -63,7 +63,7 @@ impl Scene {
         self.core.state().config.at(ORG, &path).expect("made").0
     }
 
-    /// Writes a key so many times, and waits until all of it was looked at and told.
+    /// Writes a key this many times, and waits until all updates are published.
     async fn write(&self, namespace: NamespaceId, key: &str, times: usize) {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         for _ in 0..times {
@@ -74,7 +74,7 @@ impl Scene {
             self.submit(ConfigCommand::Write { namespace, edits, note: "".into() }).await;
         }
         self.looked_at(self.core.state().head).await;
-        // What was found then is told before anything else is looked at.
+        // Earlier updates are published before later ones are examined.
         let path = format!("end{}", COUNT.fetch_add(1, Ordering::Relaxed));
         self.namespace(&path, Inherits::Front).await;
         self.looked_at(self.core.state().head).await;
@@ -116,7 +116,7 @@ async fn a_watch_is_woken_only_by_what_is_news_to_it() {
     let other = scene.namespace("other", Inherits::From(base)).await;
     scene.core.wait_for(scene.core.state().head).await.expect("seen");
     let (mut every, mut few) = (scene.watch(shop, "").await, scene.watch(shop, "few/").await);
-    // Where, what and how often; and how many news each of both has then.
+    // Where, what and how often; and how many updates each of both has then.
     let steps = [
         (other, "a", 20, (0, 0)),
         (heir, "few/a", 20, (0, 0)),
