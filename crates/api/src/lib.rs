@@ -7,7 +7,7 @@
 //! - [`Client`]: for people and programs, with a bearer token. It never repeats a request.
 //! - [`Sending`]: a write that is sent once, and whose outcome is looked up if the answer is lost.
 //! - [`NodeClient`]: for agents and edges, with a node's credential.
-//! - [`lists`]: pages of lists, and their columns on the command line and in the web console.
+//! - [`pagination`]: pages of lists, and their columns on the command line and in the web console.
 
 mod app_routes;
 mod apply;
