@@ -3,7 +3,7 @@
 //! ```text
 //! peer/                for its owner only, as are the files
 //!   ca.pem             the authority's certificate; its name is the cluster's id
-//!   ca.key             its key: whoever has it can be any member
+//!   ca.key             its key, which can impersonate any member
 //!   member.pem         this member's certificate, which names it and nothing else
 //!   member.key         that certificate's key
 //! ```
@@ -109,7 +109,7 @@ pub(super) fn names(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
     parsed.is_ok_and(|parsed| verify_server_name(&parsed, &server_name(node)).is_ok())
 }
 
-/// The CA of one cluster. Whoever has its key can create members.
+/// The CA of one cluster. Its key is enough to create members.
 pub struct Authority {
     cluster: String,
     certificate: String,

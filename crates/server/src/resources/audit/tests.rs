@@ -140,7 +140,7 @@ fn the_last_rows_end_where_reading_on_begins() {
     let rows: Vec<u64> = merged.rows.iter().map(|(_, row)| row.last_event.get()).collect();
     assert_eq!(rows, [8, 8, 9]);
     assert_eq!((at(&cursor, None), at(&cursor, Some(Some(ONE))), at(&cursor, Some(Some(TWO)))), (9, 4, 3));
-    // Whoever loses the stream before the first of them gets these again, and none before.
+    // A reader that disconnects before the first of them gets these again, and no earlier ones.
     let start = merged.start;
     assert_eq!((at(&start, None), at(&start, Some(Some(ONE))), at(&start, Some(Some(TWO)))), (8, 4, 1));
 }
@@ -153,7 +153,7 @@ fn what_was_read_of_a_journal_is_known_while_its_member_is_away_and_has_no_gap()
     mirrors.note(ONE, 2, &piece(&all, 2, 2), Timestamp::from_ms(10));
     let (known, to, read) = mirrors.after(ONE, Some(3), &filter).expect("something");
     assert_eq!((known.rows.len(), known.reached, to, read), (1, 4, 4, Timestamp::from_ms(10)));
-    // From before what is known nothing is told, and the reader stays where he is.
+    // Nothing is returned from before the known lines, and the reader's position is unchanged.
     let (known, ..) = mirrors.after(ONE, Some(1), &filter).expect("something");
     assert_eq!((known.rows.len(), known.reached), (0, 1));
     mirrors.note(ONE, 4, &piece(&all, 4, 2), Timestamp::from_ms(11));
