@@ -1,6 +1,7 @@
 //! The server's flags for ACME.
 
 use std::{net::SocketAddr, path::PathBuf};
+use types::{DurationMs, limits};
 
 /// The default directory.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -20,6 +21,10 @@ pub struct Config {
     pub dns_command: Option<PathBuf>,
     /// `--acme-resolver`: the DNS server for the check of names, in place of the system's resolver.
     pub resolver: Option<SocketAddr>,
+    /// Whether to count against the limits that Let's Encrypt publishes. By default only for its own directory.
+    pub counts_limits: bool,
+    /// The first pause before a request is repeated or an order is polled.
+    pub pause: DurationMs,
 }
 
 impl Config {
@@ -27,6 +32,8 @@ impl Config {
     pub fn new(directory: impl Into<String>) -> Self {
         let directory = directory.into();
         Self {
+            counts_limits: directory.starts_with("https://acme-v02.api.letsencrypt.org/"),
+            pause: limits::ACME_PAUSE,
             directory,
             email: None,
             ca_file: None,

@@ -20,6 +20,9 @@ pub trait Host: Send + Sync + 'static {
     /// Returning too early is harmless. It is dropped and called again often.
     fn wait(&self, until: Timestamp) -> impl Future<Output = ()> + Send;
 
+    /// Told before each [`Host::wait`] how many names are being worked on. A simulated clock jumps only if none is.
+    fn busy(&self, _names: usize) {}
+
     /// The names that need a certificate from ACME, each once: not those that an uploaded certificate serves.
     fn wanted(&self) -> Vec<Wanted>;
 

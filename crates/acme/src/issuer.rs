@@ -1,23 +1,274 @@
-//! The loop that starts what is due.
+//! The loop that starts what `schedule` decides, and stores what comes of it.
 
-use crate::{Config, ConfigError, Host};
-use std::{convert::Infallible, sync::Arc};
+use crate::{
+    Config, ConfigError, Host, Wanted, account, backoff,
+    ca::{Ca, Directory, Transport},
+    error::Error,
+    order::Attempt,
+    random,
+    rate::{self, Limit},
+    schedule::{Job, Memory, View},
+};
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use std::{convert::Infallible, os::unix::fs::PermissionsExt, panic::AssertUnwindSafe, sync::Arc};
+use tokio::task::JoinSet;
+use types::{
+    HostPattern, Timestamp,
+    certificate::{Cause, Ledger, Renewal, Validation},
+    limits,
+};
 
 /// Orders and renews certificates. Cheap to clone.
 #[derive(Clone)]
 pub struct Issuer {
-    _config: Config,
+    config: Config,
+    ca: Arc<Ca>,
 }
 
 impl Issuer {
     /// Checks the flags and reads the CA file. Asks no server: call it at start, to refuse bad flags.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
-        Ok(Self { _config: config })
+        config.external_account.as_ref().map(account::binding).transpose()?;
+        if let Some(email) =
+            config.email.as_ref().filter(|email| !email.contains('@') || email.contains([',', ' ', ':']))
+        {
+            return Err(ConfigError(format!("--acme-email {email} is not one email address")));
+        }
+        // A bare name is looked for in PATH when it is run.
+        if let Some(path) = config.dns_command.as_ref().filter(|path| path.components().count() > 1)
+            && !path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+        {
+            return Err(ConfigError(format!(
+                "--acme-dns-command {} is not an executable file",
+                path.display()
+            )));
+        }
+        Ok(Self { ca: Arc::new(Ca::new(&config)?), config })
     }
 
     /// Works for `host` until it is dropped, which ends all that it has started. Run it anew for each term as leader.
     /// It asks the CA nothing while no name is wanted.
-    pub async fn run<H: Host>(&self, _host: Arc<H>) -> Infallible {
-        std::future::pending().await
+    pub async fn run<H: Host>(&self, host: Arc<H>) -> Infallible {
+        let shared = Arc::new(Shared {
+            config: self.config.clone(),
+            ca: self.ca.clone(),
+            ledger: Mutex::new(host.ledger()),
+            memory: Mutex::new(Memory { started: host.now(), ..Memory::default() }),
+            directory: Mutex::default(),
+            account_turn: tokio::sync::Mutex::default(),
+            host,
+        });
+        let mut jobs = JoinSet::new();
+        loop {
+            let wake = shared.start_jobs(&mut jobs);
+            shared.host.busy(jobs.len());
+            tokio::select! {
+                () = shared.host.wait(wake) => {}
+                // Only here, so that a name is never planned with what was read before its job ended.
+                Some(Ok(name)) = jobs.join_next() => drop(shared.memory.lock().running.remove(&name)),
+            }
+        }
+    }
+}
+
+/// What the jobs of one run share.
+pub(crate) struct Shared<H> {
+    pub host: Arc<H>,
+    pub config: Config,
+    /// Held while the account is read or made, so that only one is made.
+    pub account_turn: tokio::sync::Mutex<()>,
+    ca: Arc<Ca>,
+    /// The host's, with what is on its way there.
+    pub ledger: Mutex<Ledger>,
+    memory: Mutex<Memory>,
+    directory: Mutex<Option<(Timestamp, Arc<Directory>)>>,
+}
+
+impl<H: Host> Shared<H> {
+    /// Returns when to look again.
+    fn start_jobs(self: &Arc<Self>, jobs: &mut JoinSet<HostPattern>) -> Timestamp {
+        let (wanted, edges, now) = (self.host.wanted(), self.host.edges(), self.host.now());
+        let (mut memory, ledger) = (self.memory.lock(), self.ledger.lock());
+        memory.prune(&wanted, now);
+        let plan = View {
+            config: &self.config,
+            wanted: &wanted,
+            edges: &edges,
+            ledger: &ledger,
+            memory: &memory,
+            now,
+        }
+        .plan();
+        for (wanted, job) in plan.start {
+            memory.running.insert(wanted.name.clone(), job.clone());
+            jobs.spawn(self.clone().work(wanted.clone(), job));
+        }
+        plan.wake
+    }
+
+    async fn work(self: Arc<Self>, wanted: Wanted, job: Job) -> HostPattern {
+        let work = async {
+            match job {
+                Job::Order => self.order(&wanted).await,
+                Job::Suggestion => self.suggestion(&wanted).await,
+                Job::Note(failure, retry_at) => {
+                    let noted =
+                        backoff::noted(&wanted.renewal, failure, &self.config.directory, self.host.now());
+                    Ok(self.host.store_renewal(&wanted.name, Renewal { retry_at, ..noted }).await?)
+                }
+            }
+        };
+        let rest = match AssertUnwindSafe(work).catch_unwind().await {
+            Ok(Ok(())) => return wanted.name,
+            Ok(Err(error)) => {
+                tracing::warn!(name = %wanted.name, %error, "the state of a certificate was not stored");
+                limits::ACME_RETRY
+            }
+            Err(_) => limits::ACME_RECHECK_MAX,
+        };
+        let until = self.host.now().plus(rest);
+        self.memory.lock().resting.insert(wanted.name.clone(), until);
+        wanted.name
+    }
+
+    /// Makes a try and stores how it went.
+    async fn order(&self, wanted: &Wanted) -> Result<(), Error> {
+        let (name, began, mut attempt) = (&wanted.name, self.host.now(), Attempt::new(self, wanted));
+        let Err(error) = attempt.run().await else {
+            self.memory.lock().outage = None;
+            return Ok(());
+        };
+        let (failure, now) = (error.failure(), self.host.now());
+        tracing::warn!(%name, error = failure.message, "no certificate");
+        // No field says what a limit is about, but CAs name the domain if it is about one.
+        let is_of_all = error.cause == Cause::Unavailable
+            || (error.is("rateLimited") && !error.message.contains(rate::registered_domain(name)));
+        if is_of_all {
+            self.memory.lock().ca_failed(failure.clone(), began, now, random());
+            *self.directory.lock() = None;
+        } else if matches!(error.cause, Cause::Validation | Cause::Refused) {
+            self.memory.lock().outage = None;
+        }
+        let mut renewal = backoff::failed(wanted, failure, &self.config.directory, now, random());
+        if let Some(wait) = error.retry_after {
+            let until = now.plus(if is_of_all { wait.min(limits::ACME_RETRY_MAX) } else { wait });
+            let spent =
+                Ledger([(rate::retry_after_entry(&self.config, (!is_of_all).then_some(name)), until)].into());
+            self.ledger.lock().merge(&spent, now);
+            self.host.spend(spent).await?;
+            renewal.retry_at = renewal.retry_at.max(until);
+        }
+        // Waiting here keeps the CA's error on show, in place of a note about the limit.
+        renewal.retry_at =
+            renewal.retry_at.max(Limit::FailedValidations(name).room_at(&self.ledger.lock(), 1));
+        match attempt.failed_way {
+            Some(Validation::Http) => renewal.validation = Some(Validation::TlsAlpn),
+            Some(Validation::TlsAlpn) => renewal.validation = Some(Validation::Http),
+            Some(Validation::Dns) | None => {}
+        }
+        // The try may have stored a certificate, and failed after that.
+        if self.unchanged(wanted).is_some() {
+            self.host.store_renewal(name, renewal).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks for renewal information, and stores it if it is new.
+    async fn suggestion(&self, wanted: &Wanted) -> Result<(), Error> {
+        let Some((facts, id)) =
+            wanted.certificate.as_ref().and_then(|facts| Some((facts, facts.renewal_id.as_ref()?)))
+        else {
+            return Ok(());
+        };
+        let window = async {
+            match &self.transport().await?.directory.renewal_info {
+                Some(url) => self.ca.window(url, id).await.map(Some),
+                None => Ok(None),
+            }
+        };
+        let (window, now) = (window.await, self.host.now());
+        let retry_after = match &window {
+            Ok(window) => window.as_ref().and_then(|window| window.retry_after),
+            Err(error) if error.cause == Cause::Refused => None,
+            Err(error) => {
+                // Orders go on: they do not depend on this part of the CA.
+                let wait = error
+                    .retry_after
+                    .unwrap_or_default()
+                    .clamp(limits::ACME_RECHECK_MAX, limits::ACME_RETRY_MAX);
+                self.memory.lock().suggestions_from = now.plus(wait);
+                Some(wait)
+            }
+        };
+        let known = wanted.renewal.suggestion.as_ref().and_then(|suggestion| suggestion.window);
+        if let Ok(Some(window)) = window
+            && known != Some(window.span)
+            && let Some(present) = self.unchanged(wanted)
+        {
+            let suggestion = Some(backoff::suggestion(facts, window.span, window.explanation, random()));
+            self.host.store_renewal(&wanted.name, Renewal { suggestion, ..present.renewal }).await?;
+        }
+        let next = now.plus(backoff::next_suggestion(facts, retry_after));
+        self.memory.lock().suggestion_at.insert(facts.fingerprint.clone(), next);
+        Ok(())
+    }
+
+    /// The name as it is stored now, if it is still wanted and has the same certificate.
+    fn unchanged(&self, before: &Wanted) -> Option<Wanted> {
+        self.host
+            .wanted()
+            .into_iter()
+            .find(|now| now.name == before.name && now.certificate == before.certificate)
+    }
+
+    /// A client for one try, with a directory that is fresh enough.
+    pub async fn transport(&self) -> Result<Transport, Error> {
+        let (known, now) = (self.directory.lock().clone(), self.host.now());
+        let directory = match known {
+            Some((read_at, directory)) if now.since(read_at) < limits::ACME_DIRECTORY_AGE => directory,
+            _ => {
+                let directory = Arc::new(self.ca.directory().await?);
+                *self.directory.lock() = Some((now, directory.clone()));
+                directory
+            }
+        };
+        Ok(Transport { ca: self.ca.clone(), directory, poll_after: Arc::default() })
+    }
+
+    /// Fails if a limit has no token left.
+    pub fn check(&self, limit: Limit<'_>, ledger: &Ledger) -> Result<(), Error> {
+        if self.config.counts_limits && limit.room_at(ledger, 1) > self.host.now() {
+            return Err(Error::new(Cause::RateLimit, limit.message()));
+        }
+        Ok(())
+    }
+
+    /// Takes a token before the act that needs it.
+    pub async fn take(&self, limit: Limit<'_>) -> Result<(), Error> {
+        let spent = {
+            let mut ledger = self.ledger.lock();
+            self.check(limit, &ledger)?;
+            self.debit(limit, &mut ledger)
+        };
+        self.store(spent).await
+    }
+
+    /// Takes a token for what has happened, even if there is none.
+    pub async fn count(&self, limit: Limit<'_>) -> Result<(), Error> {
+        let spent = self.debit(limit, &mut self.ledger.lock());
+        self.store(spent).await
+    }
+
+    fn debit(&self, limit: Limit<'_>, ledger: &mut Ledger) -> Option<Ledger> {
+        let now = self.host.now();
+        let spent = self.config.counts_limits.then(|| limit.take(ledger, now))?;
+        ledger.merge(&spent, now);
+        Some(spent)
+    }
+
+    async fn store(&self, spent: Option<Ledger>) -> Result<(), Error> {
+        let Some(spent) = spent else { return Ok(()) };
+        Ok(self.host.spend(spent).await?)
     }
 }

@@ -3,13 +3,32 @@
 //! [`check_upload`] reads a user's certificate. An [`Issuer`] keeps one certificate for each name that its [`Host`]
 //! wants. It keeps nothing that matters in memory: it may be dropped at any await, and another goes on from what the
 //! host has stored. Only one may run at a time.
+//!
+//! `schedule`, `backoff` and `rate` decide and are pure. `issuer` starts what they decide, and `order` is one try.
 
 mod config;
 mod host;
-mod issuer;
 mod read;
+
+mod backoff;
+mod rate;
+mod schedule;
+
+mod account;
+mod ca;
+mod dns_command;
+mod error;
+mod issuer;
+mod name_check;
+mod order;
+mod resolve;
 
 pub use config::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT};
 pub use host::{Edges, Host, HostError, Secret, Wanted};
 pub use issuer::Issuer;
 pub use read::{Certificate, ReadError, check_upload};
+
+/// A random number from the system.
+fn random() -> u64 {
+    getrandom::u64().expect("the system has randomness")
+}

@@ -14,5 +14,5 @@ mod policy;
 
 pub use certificates::{UNTRUSTED, certificates};
 pub use client::{Client, Refused, address, whole};
-pub use network::Network;
+pub use network::{Network, is_inside};
 pub use policy::Policy;

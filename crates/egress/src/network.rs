@@ -11,7 +11,7 @@ use std::{
 const AZURE: Ipv4Addr = Ipv4Addr::new(168, 63, 129, 16);
 
 /// Whether an address is not on the internet.
-pub(crate) fn is_inside(address: IpAddr) -> bool {
+pub fn is_inside(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(four) => is_inside_four(four),
         IpAddr::V6(six) => is_inside_six(six),

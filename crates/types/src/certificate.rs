@@ -43,7 +43,7 @@ impl Facts {
 pub struct Renewal {
     /// The last try.
     pub last_try: Option<Try>,
-    /// Tries that failed since the last success.
+    /// Tries in a row that failed for the cause of the last one.
     pub failures: u32,
     /// No try before this time.
     pub retry_at: Timestamp,

@@ -1,0 +1,82 @@
+//! What is stored after a try or a suggestion of the CA, and how long to wait. Waits shrink with a certificate's lifetime.
+
+use crate::Wanted;
+use types::{
+    DurationMs, Timestamp,
+    certificate::{Cause, Facts, Failure, Renewal, Suggestion, Try},
+    limits,
+};
+
+const SECOND: DurationMs = DurationMs::from_secs(1);
+
+fn part(whole: DurationMs, divisor: u64) -> DurationMs {
+    DurationMs::from_ms(whole.as_ms() / divisor)
+}
+
+/// The longest wait that leaves ten tries in the last third of a lifetime. It grows once the certificate has expired.
+pub(crate) fn patience(facts: &Facts, now: Timestamp) -> DurationMs {
+    part(facts.lifetime(), 30).max(part(now.since(facts.not_after), 4)).max(SECOND)
+}
+
+/// The wait after so many failures in a row, less a random part of up to a quarter.
+pub(crate) fn wait(failures: u32, most: DurationMs, random: u64) -> DurationMs {
+    let grown = limits::ACME_RETRY.as_ms().saturating_mul(4_u64.saturating_pow(failures.saturating_sub(1)));
+    let whole = grown.min(most.as_ms());
+    DurationMs::from_ms(whole - random % (whole / 4 + 1))
+}
+
+/// With a failure noted. The time of the next try stays.
+pub(crate) fn noted(renewal: &Renewal, failure: Failure, directory: &str, now: Timestamp) -> Renewal {
+    let is_same = renewal.failure().is_some_and(|last| last.cause == failure.cause);
+    Renewal {
+        failures: if is_same { renewal.failures.saturating_add(1) } else { 1 },
+        last_try: Some(Try { at: now, directory: directory.to_owned(), failure: Some(failure) }),
+        ..renewal.clone()
+    }
+}
+
+/// After a try that failed.
+pub(crate) fn failed(
+    wanted: &Wanted,
+    failure: Failure,
+    directory: &str,
+    now: Timestamp,
+    random: u64,
+) -> Renewal {
+    let most = match failure.cause {
+        Cause::Setup | Cause::Dns | Cause::Unavailable | Cause::RateLimit => limits::ACME_RECHECK_MAX,
+        Cause::DnsCommand | Cause::Validation | Cause::Refused => limits::ACME_RETRY_MAX,
+    };
+    let most = wanted.certificate.as_ref().map_or(most, |facts| most.min(patience(facts, now)));
+    let renewal = noted(&wanted.renewal, failure, directory, now);
+    Renewal { retry_at: now.plus(wait(renewal.failures, most, random)), ..renewal }
+}
+
+/// After a try that brought a certificate. The rest keeps a wrong clock or a wrong suggestion from causing a flood.
+pub(crate) fn issued(before: &Renewal, facts: &Facts, directory: &str, now: Timestamp) -> Renewal {
+    Renewal {
+        last_try: Some(Try { at: now, directory: directory.to_owned(), failure: None }),
+        retry_at: now.plus(part(facts.lifetime(), 10).clamp(SECOND, limits::ACME_REST)),
+        issued_by: Some(directory.to_owned()),
+        validation: before.validation,
+        ..Renewal::default()
+    }
+}
+
+/// A random time in the CA's window (RFC 9773, 4.2), but not in the last tenth of the lifetime.
+pub(crate) fn suggestion(
+    facts: &Facts,
+    (start, end): (Timestamp, Timestamp),
+    explanation: Option<String>,
+    random: u64,
+) -> Suggestion {
+    let chosen = start.plus(DurationMs::from_ms(random % end.since(start).as_ms().max(1)));
+    let latest = facts.not_after.minus(part(facts.lifetime(), 10));
+    Suggestion { window: Some((start, end)), renew_at: Some(chosen.min(latest)), explanation }
+}
+
+/// How long until the CA is asked for its suggestion again.
+pub(crate) fn next_suggestion(facts: &Facts, retry_after: Option<DurationMs>) -> DurationMs {
+    let [least, default, most] = limits::ACME_SUGGESTION;
+    retry_after.unwrap_or(default).clamp(least, most).min(part(facts.lifetime(), 4).max(SECOND))
+}

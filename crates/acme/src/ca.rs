@@ -1,0 +1,230 @@
+//! Requests to the CA: bounded in time and size, repeated when the CA fails, and with its errors kept word for word.
+
+use crate::{Config, ConfigError, error::Error};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::{HeaderMap, Method, Request, Response, StatusCode, header, http::response::Parts};
+use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem, RenewalInfo};
+use parking_lot::Mutex;
+use reqwest::Url;
+use serde::Deserialize;
+use std::{
+    pin::Pin,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+use types::{DurationMs, Timestamp, certificate::Cause, limits};
+
+/// The client for one CA.
+pub(crate) struct Ca {
+    client: egress::Client,
+    url: String,
+    pause: DurationMs,
+}
+
+/// What we read of a directory ourselves, and all of it for `instant-acme`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Directory {
+    new_order: String,
+    pub renewal_info: Option<String>,
+    #[serde(skip)]
+    text: Bytes,
+}
+
+/// A CA's renewal information for a certificate.
+pub(crate) struct Window {
+    pub span: (Timestamp, Timestamp),
+    pub explanation: Option<String>,
+    pub retry_after: Option<DurationMs>,
+}
+
+impl Ca {
+    pub fn new(config: &Config) -> Result<Self, ConfigError> {
+        let url = Url::parse(&config.directory).ok();
+        let url = url.filter(|url| url.scheme() == "https" && config.directory.parse::<hyper::Uri>().is_ok());
+        let url = url.ok_or_else(|| {
+            ConfigError(format!("--acme-directory {} is not an https URL", config.directory))
+        })?;
+        let roots = config.ca_file.as_ref().map(|path| {
+            let roots = std::fs::read(path).map_err(|error| error.to_string());
+            let roots = roots.and_then(|pem| egress::certificates(&pem));
+            roots.map_err(|why| ConfigError(format!("--acme-ca-file {}: {why}", path.display())))
+        });
+        let policy = egress::Policy::new(Vec::new()).naming(&url);
+        let client = egress::Client::new(policy, |builder| builder.timeout(limits::ACME_REQUEST.into()));
+        let client = client.trusting(roots.transpose()?.unwrap_or_default()).with_proxies();
+        Ok(Self { client, url: config.directory.clone(), pause: config.pause })
+    }
+
+    pub async fn directory(&self) -> Result<Directory, Error> {
+        let of_all = |error| Error { cause: Cause::Unavailable, ..error };
+        let (_, text) = self.get(&self.url).await.map_err(of_all)?;
+        let directory = serde_json::from_slice(&text).map_err(|_| {
+            Error::new(
+                Cause::Unavailable,
+                format!("{} is not an ACME directory; check --acme-directory", self.url),
+            )
+        })?;
+        Ok(Directory { text, ..directory })
+    }
+
+    /// `instant-acme` has this too, but needs an account for it and refuses an answer without `Retry-After`.
+    pub async fn window(&self, renewal_info: &str, id: &str) -> Result<Window, Error> {
+        let (head, body) = self.get(&format!("{}/{id}", renewal_info.trim_end_matches('/'))).await?;
+        let info: RenewalInfo = serde_json::from_slice(&body).map_err(instant_acme::Error::from)?;
+        let [start, end] = [info.suggested_window.start, info.suggested_window.end]
+            .map(|time| Timestamp::from_ms(u64::try_from(time.unix_timestamp()).unwrap_or(0) * 1000));
+        if end <= start {
+            return Err(Error::new(Cause::Refused, "the CA's window for renewal ends before it begins"));
+        }
+        let is_plain =
+            |url: &String| url.len() <= limits::ACME_ERROR && url.bytes().all(|byte| byte.is_ascii_graphic());
+        let explanation = info.explanation_url.filter(|url| url.starts_with("https://") && is_plain(url));
+        Ok(Window { span: (start, end), explanation, retry_after: retry_after(&head.headers) })
+    }
+
+    /// The pause after so many earlier ones.
+    pub fn pause(&self, earlier: u32) -> Duration {
+        DurationMs::from_ms(self.pause.as_ms() << earlier.min(16)).min(limits::ACME_PAUSE_MAX).into()
+    }
+
+    async fn get(&self, url: &str) -> Result<(Parts, Bytes), Error> {
+        let request = Request::get(url).body(Bytes::new()).map_err(instant_acme::Error::from)?;
+        self.send(&request, limits::ACME_SENDS).await
+    }
+
+    /// Repeating a signed request is safe: if the CA has seen it, it refuses the nonce.
+    async fn send(&self, request: &Request<Bytes>, sends: u32) -> Result<(Parts, Bytes), Error> {
+        let (mut sent, began) = (0, tokio::time::Instant::now());
+        loop {
+            let answer = self.send_once(request).await;
+            sent += 1;
+            let has_time = sent < sends && began.elapsed() < limits::ACME_REQUEST.into();
+            match answer {
+                Err(error) if has_time && is_passing(&error) => {
+                    let asked = error.retry_after.map(Duration::from).unwrap_or_default();
+                    tokio::time::sleep(self.pause(sent - 1).max(asked)).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    async fn send_once(&self, request: &Request<Bytes>) -> Result<(Parts, Bytes), Error> {
+        let away = |error: &dyn std::error::Error| {
+            let why = egress::whole(error);
+            let cure = if why.contains(egress::UNTRUSTED) {
+                "; if that is your CA, pass its root as --acme-ca-file"
+            } else {
+                ""
+            };
+            Error::new(Cause::Unavailable, format!("cannot reach the CA at {}: {why}{cure}", self.url))
+        };
+        let url = Url::parse(&request.uri().to_string()).map_err(|error| away(&error))?;
+        let builder =
+            self.client.request(request.method().clone(), url, None).await.map_err(|error| away(&error))?;
+        let builder = builder.headers(request.headers().clone());
+        let builder =
+            if request.method() == Method::POST { builder.body(request.body().clone()) } else { builder };
+        let mut answer = builder.send().await.map_err(|error| away(&error.without_url()))?;
+        let mut body = Vec::new();
+        while let Some(chunk) = answer.chunk().await.map_err(|error| away(&error.without_url()))? {
+            if body.len() + chunk.len() > limits::ACME_ANSWER {
+                let message = format!("the CA's answer is too large (maximum {} bytes)", limits::ACME_ANSWER);
+                return Err(Error::new(Cause::Refused, message));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        let (mut head, ()) = Response::new(()).into_parts();
+        (head.status, head.headers) = (answer.status(), std::mem::take(answer.headers_mut()));
+        match refusal(&head, &body) {
+            // The library signs again with the nonce of this answer.
+            Some(error) if !error.is("badNonce") => Err(error),
+            _ => Ok((head, body.into())),
+        }
+    }
+}
+
+/// Whether the same request may succeed in a moment.
+pub(crate) fn is_passing(error: &Error) -> bool {
+    let is_soon = error.retry_after.is_none_or(|wait| wait <= limits::ACME_PAUSE_MAX);
+    error.cause == Cause::Unavailable && is_soon && !error.message.contains(egress::UNTRUSTED)
+}
+
+fn refusal(head: &Parts, body: &[u8]) -> Option<Error> {
+    let (cause, context) = match head.status {
+        status if status.is_success() => return None,
+        StatusCode::TOO_MANY_REQUESTS => (Cause::RateLimit, "the CA refused"),
+        status if status.is_server_error() => (Cause::Unavailable, "the CA failed"),
+        _ => (Cause::Refused, "the CA refused"),
+    };
+    let error = match serde_json::from_slice::<Problem>(body) {
+        Ok(problem) if problem.r#type.is_some() => Error::of_problem(cause, context, &problem),
+        _ => Error::new(cause, format!("{context}: HTTP {}", head.status)),
+    };
+    let cause = if error.is("rateLimited") { Cause::RateLimit } else { cause };
+    Some(Error { cause, retry_after: retry_after(&head.headers), ..error })
+}
+
+/// Seconds, or a date, which is measured by the CA's own clock if it tells it.
+fn retry_after(headers: &HeaderMap) -> Option<DurationMs> {
+    let text = |name| headers.get(name)?.to_str().ok();
+    let date = |name| httpdate::parse_http_date(text(name)?).ok()?.duration_since(UNIX_EPOCH).ok();
+    let seconds = text(header::RETRY_AFTER)?.trim().parse::<u64>().ok().or_else(|| {
+        let now = date(header::DATE).or_else(|| UNIX_EPOCH.elapsed().ok())?;
+        Some(date(header::RETRY_AFTER)?.saturating_sub(now).as_secs())
+    })?;
+    Some(DurationMs::from_ms(seconds.saturating_mul(1000)).min(limits::ACME_RETRY_AFTER_MAX))
+}
+
+/// The client that `instant-acme` gets for one try.
+#[derive(Clone)]
+pub(crate) struct Transport {
+    pub ca: Arc<Ca>,
+    pub directory: Arc<Directory>,
+    /// The `Retry-After` of the last good answer, which the library does not show.
+    pub poll_after: Arc<Mutex<Option<DurationMs>>>,
+}
+
+impl Transport {
+    async fn answer(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
+        let (head, body) = request.into_parts();
+        let Ok(body) = body.collect().await;
+        let request = Request::from_parts(head, body.to_bytes());
+        if request.method() == Method::GET {
+            // The library's only GET. The directory is not fetched for each name.
+            let body = Box::new(self.directory.text.clone());
+            return Ok(BytesResponse { parts: Response::new(()).into_parts().0, body });
+        }
+        // The caller repeats new orders, because it counts them.
+        let sends = if *request.uri() == *self.directory.new_order { 1 } else { limits::ACME_SENDS };
+        let (parts, body) = self.ca.send(&request, sends).await?;
+        *self.poll_after.lock() = retry_after(&parts.headers);
+        Ok(BytesResponse { parts, body: Box::new(body) })
+    }
+}
+
+impl HttpClient for Transport {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
+        let answer = self.clone().answer(request);
+        Box::pin(async { answer.await.map_err(|error| instant_acme::Error::Other(Box::new(error))) })
+    }
+}
+
+/// Repeats a call of `instant-acme` while the CA refuses its nonces; the library gives up after three.
+macro_rules! with_nonces {
+    ($call:expr) => {{
+        let mut calls = 1;
+        loop {
+            match $call.map_err($crate::error::Error::from) {
+                Err(error) if error.is("badNonce") && calls < types::limits::ACME_SENDS => calls += 1,
+                result => break result,
+            }
+        }
+    }};
+}
+pub(crate) use with_nonces;

@@ -1,0 +1,92 @@
+//! The user's program for DNS-01, called as by the `exec` provider of lego:
+//!
+//! ```text
+//! PROGRAM present _acme-challenge.shop.example. VALUE
+//! PROGRAM cleanup _acme-challenge.shop.example. VALUE
+//! ```
+//!
+//! `present` adds a TXT record and returns when the zone's name servers serve it; unlike lego, we do not wait for that.
+//! `cleanup` removes it, and may be called for a record that is not there. Exit status 0 is success. The program has the
+//! server's user and environment. The end of its standard error is shown with a failure, so it must print no secrets.
+
+use crate::error::Error;
+use rustix::process::{Pid, Signal, kill_process_group};
+use std::{path::Path, process::Stdio, time::Duration};
+use tokio::{
+    io::AsyncReadExt,
+    process::{ChildStderr, Command},
+    time::timeout,
+};
+use types::{DurationMs, certificate::Cause, limits};
+
+/// How long standard error is read after the program has ended. A child of it may keep the pipe open.
+const LAST_WORDS: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy)]
+pub(crate) enum Action {
+    Present,
+    Cleanup,
+}
+
+/// Kills a program with its children, unless it has ended.
+struct Group(Option<Pid>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            kill_process_group(group, Signal::KILL).ok();
+        }
+    }
+}
+
+pub(crate) async fn run(
+    program: &Path,
+    action: Action,
+    name: &str,
+    value: &str,
+    within: DurationMs,
+) -> Result<(), Error> {
+    let action = match action {
+        Action::Present => "present",
+        Action::Cleanup => "cleanup",
+    };
+    let record = format!("_acme-challenge.{name}.");
+    let failed = |how: String| {
+        Error::new(Cause::DnsCommand, format!("`{} {action} {record}` {how}", program.display()))
+    };
+    let mut command = Command::new(program);
+    command.args([action, &record, value]).process_group(0);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(|error| failed(format!("cannot be started: {error}")))?;
+    let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+    let (mut stderr, mut tail) = (child.stderr.take().expect("it is piped"), Vec::new());
+    let ended = async {
+        tokio::select! {
+            status = child.wait() => status,
+            () = read_tail(&mut stderr, &mut tail) => child.wait().await,
+        }
+    };
+    let how = match timeout(within.into(), ended).await {
+        Ok(Ok(status)) => {
+            group.0 = None;
+            if status.success() {
+                return Ok(());
+            }
+            format!("failed ({status})")
+        }
+        Ok(Err(error)) => format!("failed: {error}"),
+        Err(_) => format!("timed out after {within}"),
+    };
+    drop(group);
+    timeout(LAST_WORDS, read_tail(&mut stderr, &mut tail)).await.ok();
+    let said = String::from_utf8_lossy(&tail);
+    Err(failed(if said.trim().is_empty() { how } else { format!("{how}: {}", said.trim()) }))
+}
+
+async fn read_tail(stderr: &mut ChildStderr, tail: &mut Vec<u8>) {
+    let mut buffer = [0; 1024];
+    while let Ok(count @ 1..) = stderr.read(&mut buffer).await {
+        tail.extend_from_slice(&buffer[..count]);
+        tail.drain(..tail.len().saturating_sub(limits::ACME_DNS_COMMAND_ERROR));
+    }
+}

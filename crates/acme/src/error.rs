@@ -1,0 +1,69 @@
+//! Why a try ends without a certificate.
+
+use crate::HostError;
+use types::{
+    DurationMs,
+    certificate::{Cause, Failure},
+    limits,
+};
+
+/// A [`Failure`] with what the CA said for programs.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct Error {
+    pub cause: Cause,
+    pub message: String,
+    /// The type of the CA's problem document, without `urn:ietf:params:acme:error:`.
+    pub problem: Option<String>,
+    /// The CA's `Retry-After`.
+    pub retry_after: Option<DurationMs>,
+}
+
+impl Error {
+    pub fn new(cause: Cause, message: impl Into<String>) -> Self {
+        Self { cause, message: message.into(), problem: None, retry_after: None }
+    }
+
+    /// A problem document, word for word, after `context`.
+    pub fn of_problem(cause: Cause, context: &str, problem: &instant_acme::Problem) -> Self {
+        let kind = problem.r#type.as_deref().unwrap_or("about:blank");
+        let details =
+            problem.detail.iter().chain(problem.subproblems.iter().filter_map(|sub| sub.detail.as_ref()));
+        let details = details.map(String::as_str).collect::<Vec<_>>().join("; ");
+        let problem = Some(kind.trim_start_matches("urn:ietf:params:acme:error:").to_owned());
+        Self { problem, ..Self::new(cause, format!("{context}: {details} ({kind})")) }
+    }
+
+    pub fn is(&self, problem: &str) -> bool {
+        self.problem.as_deref() == Some(problem)
+    }
+
+    /// As it is stored: one bounded line, which cannot steer a terminal.
+    pub fn failure(&self) -> Failure {
+        let mut message = self.message.trim().replace(char::is_control, " ");
+        message.truncate(message.floor_char_boundary(limits::ACME_ERROR));
+        Failure { cause: self.cause, message }
+    }
+}
+
+impl From<HostError> for Error {
+    fn from(error: HostError) -> Self {
+        Self::new(Cause::Setup, error.0)
+    }
+}
+
+impl From<instant_acme::Error> for Error {
+    fn from(error: instant_acme::Error) -> Self {
+        let unusable = |why: String| Self::new(Cause::Refused, format!("the CA's answer is unusable: {why}"));
+        match error {
+            instant_acme::Error::Api(problem) => {
+                let error = Self::of_problem(Cause::Refused, "the CA refused", &problem);
+                if error.is("badNonce") { Self { cause: Cause::Unavailable, ..error } } else { error }
+            }
+            instant_acme::Error::Other(other) => {
+                other.downcast::<Self>().map_or_else(|other| unusable(other.to_string()), |ours| *ours)
+            }
+            other => unusable(other.to_string()),
+        }
+    }
+}

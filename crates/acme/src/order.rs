@@ -1,0 +1,408 @@
+//! One try to get a certificate for one name.
+//!
+//! ```text
+//! check the name → new order → pending → ready → processing → valid → download
+//!                      └ stored with its key; from here on a later try resumes by the state that the CA reports
+//! ```
+//!
+//! An order is kept, and its challenge stays offered, when the try fails for a reason that is not the order's.
+
+use crate::{
+    Certificate, Host, Secret, Wanted, account, backoff,
+    ca::{Transport, is_passing, with_nonces},
+    dns_command::{self, Action},
+    error::Error,
+    issuer::Shared,
+    name_check,
+    rate::{self, Limit},
+    read,
+};
+use instant_acme::{
+    Account, AuthorizationHandle, AuthorizationStatus, Authorizations, CertificateIdentifier,
+    ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
+};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::Instant;
+use types::{
+    Timestamp,
+    certificate::{Cause, Validation},
+    limits,
+    plan::Challenge,
+};
+
+/// The text of a [`Secret::Order`].
+#[derive(Clone, Serialize, Deserialize)]
+struct Stored {
+    url: String,
+    account: String,
+    made_at: Timestamp,
+    /// The key of the certificate to come, in PEM.
+    key: String,
+    /// The ways of validation, the best first.
+    ways: Vec<Validation>,
+    /// What the check of the name could not confirm.
+    doubt: Option<String>,
+    /// The value of a TXT record that may be set.
+    record: Option<String>,
+}
+
+/// A try in progress.
+pub(crate) struct Attempt<'a, H> {
+    shared: &'a Shared<H>,
+    wanted: &'a Wanted,
+    stored: Option<Stored>,
+    /// The way of validation that the CA has just failed at.
+    pub failed_way: Option<Validation>,
+}
+
+impl<'a, H: Host> Attempt<'a, H> {
+    pub fn new(shared: &'a Shared<H>, wanted: &'a Wanted) -> Self {
+        Self { shared, wanted, stored: None, failed_way: None }
+    }
+
+    /// Gets a certificate and stores it.
+    pub async fn run(&mut self) -> Result<(), Error> {
+        let Self { shared, wanted, .. } = *self;
+        let certificate = match self.obtain().await {
+            Ok(certificate) => certificate,
+            Err(error) => {
+                if error.cause == Cause::Validation {
+                    shared.count(Limit::FailedValidations(&wanted.name)).await?;
+                }
+                if !matches!(error.cause, Cause::Unavailable | Cause::RateLimit | Cause::Setup) {
+                    self.give_up().await?;
+                }
+                return Err(error);
+            }
+        };
+        self.withdraw().await?;
+        let facts = &certificate.facts;
+        let renewal = backoff::issued(&wanted.renewal, facts, &shared.config.directory, shared.host.now());
+        tracing::info!(name = %wanted.name, issuer = facts.issuer, expires = %facts.not_after, "certificate issued");
+        shared.host.store_certificate(&wanted.name, certificate, renewal).await?;
+        shared.count(Limit::Duplicates(&wanted.name)).await
+    }
+
+    async fn obtain(&mut self) -> Result<Certificate, Error> {
+        let Self { shared, wanted, .. } = *self;
+        let text = shared.host.secret(&Secret::Order(wanted.name.clone())).await?;
+        self.stored = text.and_then(|text| serde_json::from_str(&text).ok());
+        if let Some(certificate) = self.resume().await? {
+            return Ok(certificate);
+        }
+        self.give_up().await?;
+
+        let (ways, doubt) = match wanted.name.exact() {
+            Some(host) => name_check::check(shared, &host, wanted.renewal.validation).await?,
+            None => (vec![Validation::Dns], None),
+        };
+        let transport = shared.transport().await?;
+        let mut account = shared.account(&transport, None).await?;
+        let mut order = match self.place(&transport, &account).await {
+            Err(error) if account::is_gone(&error) => {
+                account = shared.account(&transport, Some(account.id())).await?;
+                self.place(&transport, &account).await?
+            }
+            placed => placed?,
+        };
+        let key = KeyPair::generate().map_err(own_fault)?.serialize_pem();
+        let (url, account, made_at) = (order.url().to_owned(), account.id().to_owned(), shared.host.now());
+        self.store(Stored { url, account, made_at, key, ways, doubt, record: None }).await?;
+        self.complete(&transport, &mut order).await
+    }
+
+    /// Goes on with the stored order. `None` if there is none that is still of use.
+    async fn resume(&mut self) -> Result<Option<Certificate>, Error> {
+        let (shared, now) = (self.shared, self.shared.host.now());
+        let Some(stored) = self.stored.clone().filter(|it| now.since(it.made_at) < limits::ACME_ORDER_AGE)
+        else {
+            return Ok(None);
+        };
+        let transport = shared.transport().await?;
+        let account = shared.account(&transport, None).await?;
+        if account.id() != stored.account {
+            return Ok(None);
+        }
+        let result = match with_nonces!(account.order(stored.url.clone()).await) {
+            Ok(mut order) => self.complete(&transport, &mut order).await,
+            Err(error) => Err(error),
+        };
+        match result {
+            Ok(certificate) => Ok((now < certificate.facts.not_after).then_some(certificate)),
+            Err(error) if error.cause == Cause::Refused => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Places a new order. Each one that the CA may have taken is counted.
+    async fn place(&self, transport: &Transport, account: &Account) -> Result<Order, Error> {
+        let Self { shared, wanted, .. } = *self;
+        let identifiers = [Identifier::Dns(wanted.name.to_string())];
+        let is_ours = wanted.renewal.issued_by.as_ref() == Some(&shared.config.directory);
+        let present =
+            wanted.certificate.as_ref().filter(|_| is_ours && transport.directory.renewal_info.is_some());
+        let mut replaces = present.and_then(|facts| facts.renewal_id.as_ref()?.split_once('.'));
+        let (mut sent, began) = (0, Instant::now());
+        loop {
+            let mut new = NewOrder::new(&identifiers);
+            if let Some((key, serial)) = replaces {
+                new = new.replaces(CertificateIdentifier {
+                    authority_key_identifier: key.into(),
+                    serial: serial.into(),
+                });
+            }
+            shared.take(Limit::Orders).await?;
+            let error = match with_nonces!(account.new_order(&new).await) {
+                Ok(order) => return Ok(order),
+                Err(error) => error,
+            };
+            sent += 1;
+            // CAs refuse `replaces` with various errors, for example after an order that was lost.
+            if error.cause == Cause::Refused && !account::is_gone(&error) && replaces.take().is_some() {
+                continue;
+            }
+            if !is_passing(&error)
+                || sent >= limits::ACME_SENDS
+                || began.elapsed() > limits::ACME_REQUEST.into()
+            {
+                return Err(error);
+            }
+            let asked = error.retry_after.map(Duration::from).unwrap_or_default();
+            tokio::time::sleep(transport.ca.pause(sent - 1).max(asked)).await;
+        }
+    }
+
+    /// Takes an order from any state to its certificate.
+    async fn complete(&mut self, transport: &Transport, order: &mut Order) -> Result<Certificate, Error> {
+        if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
+            self.validate(transport, order).await?;
+            with_nonces!(order.refresh().await.map(drop))?;
+        }
+        let key = self.stored().key.clone();
+        let (mut poll, mut is_finalized) = (Poll::new(transport), false);
+        loop {
+            let state = order.state();
+            match (state.status, &state.error) {
+                (OrderStatus::Valid, _) => break,
+                (OrderStatus::Invalid, Some(problem)) => {
+                    return Err(Error::of_problem(Cause::Refused, "the CA gave up the order", problem));
+                }
+                (OrderStatus::Invalid, None) => {
+                    return Err(Error::new(Cause::Refused, "the CA gave up the order"));
+                }
+                (OrderStatus::Ready, _) if !is_finalized => {
+                    self.finalize(order, &key).await?;
+                    is_finalized = true;
+                }
+                _ => {
+                    poll.pause("issued the certificate").await?;
+                    with_nonces!(order.refresh().await.map(drop))?;
+                }
+            }
+        }
+        let chain = with_nonces!(order.certificate().await)?.unwrap_or_default();
+        let unusable =
+            |why: String| Error::new(Cause::Refused, format!("the CA's certificate is unusable: {why}"));
+        let certificate = read::read(&chain, &key).map_err(|error| unusable(error.to_string()))?;
+        if !certificate.facts.covers(&self.wanted.name) {
+            return Err(unusable(format!("it is not for {}", self.wanted.name)));
+        }
+        Ok(certificate)
+    }
+
+    async fn finalize(&self, order: &mut Order, key: &str) -> Result<(), Error> {
+        let name = &self.wanted.name;
+        let mut params = CertificateParams::new([name.to_string()]).map_err(own_fault)?;
+        params.distinguished_name = DistinguishedName::new();
+        let request =
+            KeyPair::from_pem(key).and_then(|key| params.serialize_request(&key)).map_err(own_fault)?;
+        if self.wanted.certificate.is_none() {
+            self.shared.take(Limit::Domain(name)).await?;
+        }
+        match with_nonces!(order.finalize_csr(request.der()).await) {
+            // The CA may have taken an earlier copy of the request, whose answer was lost.
+            Err(error) if error.cause == Cause::Refused => {
+                let status = with_nonces!(order.refresh().await.map(|state| state.status))?;
+                if matches!(status, OrderStatus::Processing | OrderStatus::Valid) {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            }
+            result => result,
+        }
+    }
+
+    /// Returns when the order's authorization is valid. The CA may reuse one that is.
+    async fn validate(&mut self, transport: &Transport, order: &mut Order) -> Result<(), Error> {
+        let status =
+            with_nonces!(authorization(&mut order.authorizations()).await.map(|state| state.status))?;
+        let mut refusal =
+            if status == AuthorizationStatus::Pending { self.answer(order).await? } else { None };
+        let mut all = order.authorizations();
+        let (mut poll, mut state) = (Poll::new(transport), authorization(&mut all).await?);
+        while state.status == AuthorizationStatus::Pending {
+            poll.pause("validated the name").await?;
+            with_nonces!(state.refresh().await.map(drop))?;
+            let is_untouched =
+                state.challenges.iter().all(|challenge| challenge.status == ChallengeStatus::Pending);
+            if let Some(refusal) =
+                refusal.take().filter(|_| is_untouched && state.status == AuthorizationStatus::Pending)
+            {
+                return Err(refusal);
+            }
+        }
+        if state.status == AuthorizationStatus::Valid {
+            return Ok(());
+        }
+        let failed = state
+            .challenges
+            .iter()
+            .find_map(|challenge| Some((&challenge.r#type, challenge.error.as_ref()?)));
+        let Some((kind, problem)) = failed else {
+            let cause =
+                if state.status == AuthorizationStatus::Invalid { Cause::Validation } else { Cause::Refused };
+            return Err(Error::new(cause, format!("the CA's authorization is {:?}", state.status)));
+        };
+        self.failed_way = self.stored().ways.iter().copied().find(|way| challenge_type(*way) == *kind);
+        let way = self.failed_way.map(|way| format!(" by {way}")).unwrap_or_default();
+        let mut error = Error::of_problem(
+            Cause::Validation,
+            &format!("the CA could not validate the name{way}"),
+            problem,
+        );
+        error.message.extend(self.stored().doubt.iter().map(|doubt| format!("; {doubt}")));
+        Err(error)
+    }
+
+    /// Puts the answer to a challenge in place and tells the CA. Returns the CA's refusal of that, which means nothing
+    /// if it has taken an earlier copy of the request.
+    async fn answer(&mut self, order: &mut Order) -> Result<Option<Error>, Error> {
+        let mut all = order.authorizations();
+        let mut state = authorization(&mut all).await?;
+        let status = |way: &Validation| {
+            state
+                .challenges
+                .iter()
+                .find(|challenge| challenge.r#type == challenge_type(*way))
+                .map(|found| found.status)
+        };
+        let ways = &self.stored().ways;
+        let begun =
+            ways.iter().find(|way| status(way).is_some_and(|status| status != ChallengeStatus::Pending));
+        let (is_begun, way) =
+            (begun.is_some(), begun.or_else(|| ways.iter().find(|way| status(way).is_some())));
+        let Some(mut challenge) = way.and_then(|way| state.challenge(challenge_type(*way))) else {
+            let ways: Vec<String> = ways.iter().map(Validation::to_string).collect();
+            return Err(Error::new(Cause::Refused, format!("the CA does not offer {}", ways.join(" or "))));
+        };
+        let answer = challenge.key_authorization();
+        match self.wanted.name.exact() {
+            Some(host) => {
+                self.shared
+                    .host
+                    .offer(Challenge { host, key_authorization: answer.as_str().to_owned() })
+                    .await?;
+            }
+            None if is_begun => {}
+            None => {
+                // An earlier try may have left the record, and providers refuse a second one like it.
+                self.withdraw().await?;
+                let value = answer.dns_value();
+                self.store(Stored { record: Some(value.clone()), ..self.stored().clone() }).await?;
+                self.dns_command(Action::Present, &value).await?;
+            }
+        }
+        if is_begun {
+            return Ok(None);
+        }
+        match with_nonces!(challenge.set_ready().await) {
+            Err(error) if error.cause == Cause::Refused => Ok(Some(error)),
+            result => result.map(|()| None),
+        }
+    }
+
+    async fn withdraw(&self) -> Result<(), Error> {
+        if let Some(host) = self.wanted.name.exact() {
+            self.shared.host.withdraw(&host).await?;
+        } else if let Some(value) = self.stored.as_ref().and_then(|stored| stored.record.as_ref())
+            && let Err(error) = self.dns_command(Action::Cleanup, value).await
+        {
+            tracing::warn!(name = %self.wanted.name, error = error.failure().message, "a TXT record may be left");
+        }
+        Ok(())
+    }
+
+    async fn give_up(&mut self) -> Result<(), Error> {
+        if self.stored.is_some() {
+            self.withdraw().await?;
+            self.shared.host.store_secret(&Secret::Order(self.wanted.name.clone()), None).await?;
+            self.stored = None;
+        }
+        Ok(())
+    }
+
+    async fn dns_command(&self, action: Action, value: &str) -> Result<(), Error> {
+        let program = self.shared.config.dns_command.as_ref().expect("wildcards are not tried without one");
+        dns_command::run(program, action, rate::base(&self.wanted.name), value, limits::ACME_DNS_COMMAND)
+            .await
+    }
+
+    async fn store(&mut self, stored: Stored) -> Result<(), Error> {
+        let text = serde_json::to_string(&stored).expect("an order is serializable");
+        self.stored = Some(stored);
+        Ok(self.shared.host.store_secret(&Secret::Order(self.wanted.name.clone()), Some(text)).await?)
+    }
+
+    fn stored(&self) -> &Stored {
+        self.stored.as_ref().expect("an order is stored before it is worked on")
+    }
+}
+
+/// The one authorization of an order for one name. The library fetches it once.
+async fn authorization<'a>(all: &'a mut Authorizations<'_>) -> Result<AuthorizationHandle<'a>, Error> {
+    Ok(all
+        .next()
+        .await
+        .ok_or_else(|| Error::new(Cause::Refused, "the CA's order has no authorization"))??)
+}
+
+const fn challenge_type(way: Validation) -> ChallengeType {
+    match way {
+        Validation::Http => ChallengeType::Http01,
+        Validation::TlsAlpn => ChallengeType::TlsAlpn01,
+        Validation::Dns => ChallengeType::Dns01,
+    }
+}
+
+fn own_fault(error: rcgen::Error) -> Error {
+    Error::new(Cause::Refused, format!("cannot make a certificate request: {error}"))
+}
+
+/// The pauses while the CA works: growing, or as long as it asks.
+struct Poll<'a> {
+    transport: &'a Transport,
+    pauses: u32,
+    deadline: Instant,
+}
+
+impl<'a> Poll<'a> {
+    fn new(transport: &'a Transport) -> Self {
+        Self { transport, pauses: 0, deadline: Instant::now() + Duration::from(limits::ACME_POLL) }
+    }
+
+    async fn pause(&mut self, awaited: &str) -> Result<(), Error> {
+        let asked = self.transport.poll_after.lock().take().map(Duration::from).unwrap_or_default();
+        // Some CAs ask for a day. The order is looked at once more before the try ends.
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            let message = format!("the CA has not {awaited} within {}; the order goes on", limits::ACME_POLL);
+            return Err(Error::new(Cause::Unavailable, message));
+        }
+        tokio::time::sleep(self.transport.ca.pause(self.pauses).max(asked).min(left)).await;
+        self.pauses += 1;
+        Ok(())
+    }
+}

@@ -1,0 +1,95 @@
+//! The CA's rate limits as token buckets, which is how Let's Encrypt keeps them: <https://letsencrypt.org/docs/rate-limits/>.
+//!
+//! A bucket is one time in the [`Ledger`]: when it is full again. We leave one token in each, for an act that a killed
+//! server did not record and for the difference between the CA's clock and ours.
+
+use crate::Config;
+use types::{DurationMs, HostPattern, Timestamp, certificate::Ledger};
+
+const HOUR: u64 = 3_600_000;
+
+/// One limit, for one account, name or domain.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Limit<'a> {
+    Accounts,
+    Orders,
+    FailedValidations(&'a HostPattern),
+    Duplicates(&'a HostPattern),
+    /// Renewals are exempt.
+    Domain(&'a HostPattern),
+}
+
+impl Limit<'_> {
+    /// Tokens, and the milliseconds in which all come back.
+    const fn size(self) -> (u64, u64) {
+        match self {
+            Self::Accounts => (10, 3 * HOUR),
+            Self::Orders => (300, 3 * HOUR),
+            Self::FailedValidations(_) => (5, HOUR),
+            Self::Duplicates(_) => (5, 168 * HOUR),
+            Self::Domain(_) => (50, 168 * HOUR),
+        }
+    }
+
+    fn bucket(self) -> String {
+        match self {
+            Self::Accounts => "accounts".to_owned(),
+            Self::Orders => "orders".to_owned(),
+            Self::FailedValidations(name) => format!("failed {}", base(name)),
+            Self::Duplicates(name) => format!("issued {name}"),
+            Self::Domain(name) => format!("domain {}", registered_domain(name)),
+        }
+    }
+
+    /// From when on `count` tokens can be taken.
+    pub fn room_at(self, ledger: &Ledger, count: u64) -> Timestamp {
+        let (tokens, period) = self.size();
+        let full_at = ledger.0.get(&self.bucket()).copied().unwrap_or_default();
+        full_at.minus(DurationMs::from_ms((tokens - 1).saturating_sub(count) * (period / tokens)))
+    }
+
+    /// What to merge into `ledger` to take a token.
+    pub fn take(self, ledger: &Ledger, now: Timestamp) -> Ledger {
+        let ((tokens, period), bucket) = (self.size(), self.bucket());
+        let full_at = ledger.0.get(&bucket).map_or(now, |at| now.max(*at));
+        Ledger([(bucket, full_at.plus(DurationMs::from_ms(period / tokens)))].into())
+    }
+
+    /// For a user whose name waits for it.
+    pub fn message(self) -> String {
+        let what = match self {
+            Self::Accounts => "new accounts".to_owned(),
+            Self::Orders => "new orders".to_owned(),
+            Self::FailedValidations(name) => format!("failed validations of {}", base(name)),
+            Self::Duplicates(name) => format!("certificates for {name}"),
+            Self::Domain(name) => format!("new names under {}", registered_domain(name)),
+        };
+        let (tokens, period) = self.size();
+        let (period, each) = (DurationMs::from_ms(period), DurationMs::from_ms(period / tokens).roughly());
+        format!(
+            "waiting for the CA's rate limit of {tokens} {what} in {period}; it allows one more every {each}"
+        )
+    }
+}
+
+/// The ledger's entry for a `Retry-After` of the CA: for one name, or for all.
+pub(crate) fn retry_after_entry(config: &Config, name: Option<&HostPattern>) -> String {
+    format!("wait {} {}", config.directory, name.map_or("", HostPattern::as_str))
+}
+
+/// The name without `*.`.
+pub(crate) fn base(name: &HostPattern) -> &str {
+    name.wildcard_parent().unwrap_or(name.as_str())
+}
+
+/// A guess without the Public Suffix List: two labels, or three under the likes of `co.uk`. Under other public suffixes
+/// it counts several domains as one, which only makes us wait longer.
+pub(crate) fn registered_domain(name: &HostPattern) -> &str {
+    let name = base(name);
+    let mut labels = name.rsplit('.');
+    let is_country = labels.next().is_some_and(|top| top.len() == 2);
+    let is_generic =
+        labels.next().is_some_and(|second| ["ac", "co", "com", "edu", "gov", "net", "org"].contains(&second));
+    let dot = name.rmatch_indices('.').nth(if is_country && is_generic { 2 } else { 1 });
+    dot.map_or(name, |(at, _)| &name[at + 1..])
+}

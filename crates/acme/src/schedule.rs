@@ -1,0 +1,234 @@
+//! Decides what to start now, and when to look again.
+//!
+//! A name has one job at most. While the CA is away one name at a time is tried, and the others are only told why they
+//! wait. A name that waits is told once, so that waiting causes no writes.
+
+use crate::{
+    Config, Edges, Wanted, backoff,
+    rate::{Limit, retry_after_entry},
+};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{
+    Digest, DurationMs, HostPattern, Timestamp,
+    certificate::{Cause, Failure, Ledger},
+    limits,
+};
+
+/// Top-level domains for which no public CA issues (RFC 2606, RFC 6762, RFC 8375, and ICANN's `.internal`).
+const RESERVED: [&str; 7] = ["test", "example", "localhost", "invalid", "internal", "local", "arpa"];
+/// A name without a certificate ranks like one whose certificate ends so soon.
+const NEW_NAME_RANK: DurationMs = DurationMs::from_secs(24 * 3600);
+const NEVER: Timestamp = Timestamp::from_ms(u64::MAX);
+
+/// Work on one name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Job {
+    /// Try to get a certificate.
+    Order,
+    /// Store why it is not tried, and the time before which it will not be.
+    Note(Failure, Timestamp),
+    /// Ask for renewal information.
+    Suggestion,
+}
+
+/// What an issuer knows beyond what is stored. Losing it costs a few requests.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    pub started: Timestamp,
+    pub running: BTreeMap<HostPattern, Job>,
+    /// Names whose last result could not be stored, and until when they rest.
+    pub resting: BTreeMap<HostPattern, Timestamp>,
+    pub outage: Option<Outage>,
+    /// When to ask for a certificate's renewal information again.
+    pub suggestion_at: BTreeMap<Digest, Timestamp>,
+    /// No renewal information is asked for before this time.
+    pub suggestions_from: Timestamp,
+}
+
+/// The CA has failed in a way that concerns all names.
+#[derive(Debug)]
+pub(crate) struct Outage {
+    pub failure: Failure,
+    pub count: u32,
+    pub last_at: Timestamp,
+    pub random: u64,
+}
+
+/// All that is decided on.
+pub(crate) struct View<'a> {
+    pub config: &'a Config,
+    pub wanted: &'a [Wanted],
+    pub edges: &'a Edges,
+    pub ledger: &'a Ledger,
+    pub memory: &'a Memory,
+    pub now: Timestamp,
+}
+
+/// What to do.
+#[derive(Debug)]
+pub(crate) struct Plan<'a> {
+    pub start: Vec<(&'a Wanted, Job)>,
+    /// When to look again, unless a job ends or the host changes before.
+    pub wake: Timestamp,
+}
+
+impl<'a> View<'a> {
+    pub fn plan(&self) -> Plan<'a> {
+        let mut wake = self.now.plus(limits::ACME_RETRY_MAX);
+        let mut has_come = |at: Timestamp| {
+            wake = if at > self.now { wake.min(at) } else { wake };
+            at <= self.now
+        };
+        let outage_end = self.outage_end();
+        let (mut orders, mut others) = (Vec::new(), Vec::new());
+        for wanted in self.wanted.iter().filter(|wanted| !self.memory.running.contains_key(&wanted.name)) {
+            if !has_come(self.memory.resting.get(&wanted.name).copied().unwrap_or_default()) {
+                continue;
+            }
+            if !has_come(self.due(wanted)) {
+                if has_come(self.suggestion_due(wanted).max(outage_end)) {
+                    others.push((wanted, Job::Suggestion));
+                }
+            } else if let Some((failure, until)) = self.obstacle(wanted, outage_end) {
+                has_come(until);
+                let last = wanted.renewal.failure().filter(|last| last.cause == failure.cause);
+                let is_told = last.is_some_and(|last| failure.cause != Cause::Setup || *last == failure);
+                if !is_told {
+                    others.push((wanted, Job::Note(failure, if until == NEVER { self.now } else { until })));
+                }
+            } else {
+                orders.push(wanted);
+            }
+        }
+        let orders = self.first_orders(orders).into_iter().map(|wanted| (wanted, Job::Order));
+        let free = limits::ACME_JOBS.saturating_sub(self.memory.running.len());
+        Plan { start: orders.chain(others).take(free).collect(), wake }
+    }
+
+    /// Those of the names that may be ordered now, the most urgent first.
+    fn first_orders(&self, mut names: Vec<&'a Wanted>) -> Vec<&'a Wanted> {
+        let running = self.memory.running.values().filter(|job| **job == Job::Order).count();
+        let most = if self.memory.outage.is_some() {
+            // In turns, or a name that makes the CA fail would hold up all others.
+            names.sort_by_key(|wanted| wanted.renewal.last_try.as_ref().map(|last| last.at));
+            1
+        } else {
+            let new = self.now.plus(NEW_NAME_RANK);
+            names.sort_by_key(|wanted| wanted.certificate.as_ref().map_or(new, |facts| facts.not_after));
+            let has_room = |count: &usize| {
+                !self.config.counts_limits || Limit::Orders.room_at(self.ledger, *count as u64) <= self.now
+            };
+            (1..=limits::ACME_JOBS).take_while(has_room).count()
+        };
+        names.truncate(most.saturating_sub(running));
+        names
+    }
+
+    fn due(&self, wanted: &Wanted) -> Timestamp {
+        let (renewal, directory) = (&wanted.renewal, &self.config.directory);
+        // A certificate of another CA, such as a staging one, is replaced at once.
+        let is_ours = renewal.issued_by.as_ref().is_none_or(|by| by == directory);
+        let present = wanted.certificate.as_ref().filter(|_| is_ours);
+        let is_void = renewal.last_try.as_ref().is_some_and(|last| {
+            // New flags may be the cure, and they come with a restart.
+            let curable = [Cause::Setup, Cause::Dns, Cause::DnsCommand, Cause::Unavailable];
+            let is_curable = last.failure.as_ref().is_some_and(|failure| curable.contains(&failure.cause));
+            last.directory != *directory || (is_curable && last.at < self.memory.started)
+        });
+        if is_void {
+            return types::certificate::Renewal { retry_at: Timestamp::ZERO, ..renewal.clone() }.due(present);
+        }
+        renewal.due(present)
+    }
+
+    fn suggestion_due(&self, wanted: &Wanted) -> Timestamp {
+        let is_ours = wanted.renewal.issued_by.as_ref() == Some(&self.config.directory);
+        let facts = wanted.certificate.as_ref();
+        let facts = facts.filter(|facts| is_ours && facts.renewal_id.is_some() && self.now < facts.not_after);
+        facts.map_or(NEVER, |facts| {
+            let own = self.memory.suggestion_at.get(&facts.fingerprint).copied().unwrap_or_default();
+            own.max(self.memory.suggestions_from).max(self.retry_after(None))
+        })
+    }
+
+    /// When the CA is asked again after it has failed.
+    fn outage_end(&self) -> Timestamp {
+        let Some(outage) = &self.memory.outage else { return Timestamp::ZERO };
+        let certificates = self.wanted.iter().filter_map(|wanted| wanted.certificate.as_ref());
+        let most = certificates.map(|facts| backoff::patience(facts, outage.last_at));
+        outage.last_at.plus(backoff::wait(
+            outage.count,
+            most.fold(limits::ACME_RECHECK_MAX, Ord::min),
+            outage.random,
+        ))
+    }
+
+    fn retry_after(&self, name: Option<&HostPattern>) -> Timestamp {
+        self.ledger.0.get(&retry_after_entry(self.config, name)).copied().unwrap_or_default()
+    }
+
+    /// Why a name that is due is not tried now, and until when.
+    fn obstacle(&self, wanted: &Wanted, outage_end: Timestamp) -> Option<(Failure, Timestamp)> {
+        let name = &wanted.name;
+        if let Some(message) = self.lacks_setup(name) {
+            return Some((Failure { cause: Cause::Setup, message }, NEVER));
+        }
+        let asked = self.retry_after(None).max(self.retry_after(Some(name)));
+        let is_just_requested = wanted.renewal.requested && wanted.renewal.retry_at == Timestamp::ZERO;
+        let until = if is_just_requested { asked } else { asked.max(outage_end) };
+        if until > self.now {
+            let known =
+                self.memory.outage.as_ref().map(|outage| &outage.failure).or(wanted.renewal.failure());
+            let message = format!("the CA has asked us to wait until {until}");
+            return Some((known.cloned().unwrap_or(Failure { cause: Cause::RateLimit, message }), until));
+        }
+        let domain = wanted.certificate.is_none().then_some(Limit::Domain(name));
+        let counted = [Limit::Orders, Limit::FailedValidations(name), Limit::Duplicates(name)]
+            .into_iter()
+            .chain(domain);
+        let counted =
+            counted.filter(|_| self.config.counts_limits).map(|limit| (limit, limit.room_at(self.ledger, 1)));
+        let (limit, until) = counted.max_by_key(|(_, at)| *at).filter(|(_, at)| *at > self.now)?;
+        Some((Failure { cause: Cause::RateLimit, message: limit.message() }, until))
+    }
+
+    fn lacks_setup(&self, name: &HostPattern) -> Option<String> {
+        let top = name.as_str().rsplit_once('.').map(|(_, top)| top);
+        let is_public_ca = self.config.directory.contains(".api.letsencrypt.org/");
+        let is_wildcard = name.wildcard_parent().is_some();
+        if is_public_ca && top.is_none_or(|top| RESERVED.contains(&top)) {
+            Some(format!(
+                "{name} is not a public name, so Let's Encrypt is not asked; upload a certificate for it, or start \
+                 the server with --acme-directory of a private CA"
+            ))
+        } else if is_wildcard && self.config.dns_command.is_none() {
+            Some(format!(
+                "{name} is a wildcard, which a CA validates only by DNS; start the server with --acme-dns-command, \
+                 or upload a certificate for it"
+            ))
+        } else if !is_wildcard && self.edges.http_port.or(self.edges.tls_port).is_none() {
+            Some("no edge is listening, so the CA could not validate the name; start an edge".to_owned())
+        } else {
+            None
+        }
+    }
+}
+
+impl Memory {
+    /// Forgets what concerns names and certificates that are gone.
+    pub fn prune(&mut self, wanted: &[Wanted], now: Timestamp) {
+        self.resting.retain(|_, until| *until > now);
+        if self.suggestion_at.len() > 2 * wanted.len() {
+            let present: BTreeSet<_> =
+                wanted.iter().filter_map(|one| Some(&one.certificate.as_ref()?.fingerprint)).collect();
+            self.suggestion_at.retain(|fingerprint, _| present.contains(fingerprint));
+        }
+    }
+
+    /// Notes a failure that concerns all names. Tries that ran side by side count as one.
+    pub fn ca_failed(&mut self, failure: Failure, began: Timestamp, now: Timestamp, random: u64) {
+        let count =
+            self.outage.as_ref().map_or(1, |last| last.count.saturating_add((last.last_at <= began).into()));
+        self.outage = Some(Outage { failure, count, last_at: now, random });
+    }
+}

@@ -1,0 +1,131 @@
+//! A CA that fails, is away, or has limits.
+
+use crate::world::{Stage, span};
+use demo::free_ports;
+use holdfast_acme::Host;
+use types::{certificate::Cause, limits};
+
+/// `HOLDFAST_NAMES` sets the number of names.
+#[tokio::test]
+async fn all_names_are_served_without_a_gap_by_a_ca_that_fails_half_and_is_away_for_days() {
+    let count = std::env::var("HOLDFAST_NAMES").map_or(30, |count| count.parse().expect("a number"));
+    let mut stage =
+        Stage::with(|pebble| (pebble.refused_nonces, pebble.reused_authorizations) = (30, 50)).await;
+    stage.front.state().fails_half = true;
+    // Sixty names under a domain are more than one week allows.
+    let names: Vec<String> =
+        (0..count).map(|index| format!("app{index}.shop{}.example", index / 60)).collect();
+    names.iter().for_each(|name| stage.want(name));
+    // The CA is away for ten days from just before the first renewal. The server restarts every other day.
+    let start = stage.world.now();
+    stage.front.state().away = (start.plus(span("59d")), start.plus(span("69d")));
+    for day in (2..=100).step_by(2) {
+        stage.pass("2d").await;
+        stage.restart();
+        for name in names.iter().filter(|_| day >= 8) {
+            assert!(stage.certificate(name).not_after > stage.world.now(), "{name} on day {day}");
+        }
+    }
+    let (front, world) = (stage.front.state(), stage.world.state());
+    println!(
+        "{count} names: {} certificates, {} orders, {} requests, {} failed, {} nonces refused, {} writes",
+        front.issued.len(),
+        front.orders.len(),
+        front.requests,
+        front.failed,
+        front.refused_nonces,
+        world.writes
+    );
+    assert_eq!((&world.gaps[..], &front.broken[..]), (&[][..], &[][..]));
+    assert_eq!((world.issued, front.issued.len(), front.failed_validations.len()), (2 * count, 2 * count, 0));
+    assert!(front.failed > 10 * count && front.refused_nonces > count);
+}
+
+#[tokio::test]
+async fn a_ca_that_is_away_costs_few_requests_and_every_name_says_why_it_waits() {
+    let mut stage = Stage::new().await;
+    let start = stage.world.now();
+    stage.front.state().away = (start, start.plus(span("1d")));
+    let names: Vec<String> = (0..200).map(|index| format!("shop{index}.example")).collect();
+    names.iter().for_each(|name| stage.want(name));
+    stage.pass("1h").await;
+    for name in &names {
+        stage.failed(name, Cause::Unavailable, &["cannot reach the CA"]);
+    }
+    let tries = stage.front.state().requests / limits::ACME_SENDS as usize;
+    assert!(tries <= limits::ACME_JOBS + 10, "{tries} tries");
+    assert!(stage.world.state().writes <= names.len() + tries);
+}
+
+#[tokio::test]
+async fn a_name_at_which_the_ca_fails_does_not_hold_up_others() {
+    let mut stage = Stage::new().await;
+    stage.front.state().refusal =
+        Some(("a.example", 500, "serverInternal", "Error creating new order", None));
+    stage.want("a.example");
+    stage.pass("1h").await;
+    stage.want("b.example");
+    stage.pass("31m").await;
+    stage.certificate("b.example");
+    stage.failed("a.example", Cause::Unavailable, &["Error creating new order"]);
+}
+
+#[tokio::test]
+async fn retry_after_outlasts_restarts_and_requests() {
+    let mut stage = Stage::new().await;
+    for (name, detail, other, is_of_all) in [
+        ("a.example", "too many certificates already issued for \"a.example\"", "b.example", false),
+        ("c.example", "too many new orders from this account", "d.example", true),
+    ] {
+        stage.front.state().refusal = Some((name, 429, "rateLimited", detail, Some(7200)));
+        stage.want(name);
+        stage.pass("0s").await;
+        stage.front.state().refusal = None;
+        stage.restart();
+        stage.request(name);
+        stage.want(other);
+        stage.pass("119m").await;
+        stage.failed(name, Cause::RateLimit, &[detail]);
+        assert_eq!(stage.name(other).certificate.is_none(), is_of_all);
+        stage.pass("1m").await;
+        stage.certificate(name);
+        stage.certificate(other);
+    }
+}
+
+#[tokio::test]
+async fn limits_of_names_and_domains_hold_across_restarts() {
+    let mut stage = Stage::new().await;
+    for _ in 0..8 {
+        // As if its route were removed and added again.
+        stage.want("again.example");
+        stage.restart();
+        stage.pass("1m").await;
+    }
+    stage.failed("again.example", Cause::RateLimit, &["5 certificates for again.example in 7d"]);
+    (0..53).for_each(|index| stage.want(&format!("app{index}.shop.example")));
+    stage.pass("1h").await;
+    stage.restart();
+    stage.pass("1h").await;
+    assert_eq!(stage.world.state().issued, 4 + 49);
+    stage.pass("2d").await;
+    assert!(stage.world.wanted().iter().all(|wanted| wanted.certificate.is_some()));
+    assert_eq!(stage.front.state().broken, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_name_that_cannot_be_validated_stays_within_the_limit_however_often_it_is_requested() {
+    let [closed] = free_ports().expect("a port");
+    let mut stage = Stage::with(|pebble| (pebble.http_port, pebble.tls_port) = (closed, closed)).await;
+    stage.want("shop.example");
+    for _ in 0..10 {
+        stage.request("shop.example");
+        stage.restart();
+        stage.pass("1m").await;
+    }
+    assert_eq!(stage.front.state().failed_validations.len(), 4);
+    stage.pass("7d").await;
+    stage.failed("shop.example", Cause::Validation, &["urn:ietf:params:acme:error:connection"]);
+    let front = stage.front.state();
+    assert!(front.broken.is_empty() && front.failed_validations.len() < 25, "{:?}", front.broken);
+}

@@ -1,0 +1,105 @@
+//! Certificates of a user's own.
+
+use holdfast_acme::check_upload;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    date_time_ymd,
+};
+use sha2::{Digest as _, Sha256};
+use std::{process::Command, time::UNIX_EPOCH};
+use types::{Digest, Timestamp, limits};
+
+/// 2026-06-01.
+const NOW: Timestamp = Timestamp::from_ms(1_780_272_000_000);
+
+/// A certificate for 2026, that of its issuer, and its key.
+fn made(change: impl FnOnce(&mut CertificateParams)) -> (rcgen::Certificate, String, String) {
+    let (mut root, root_key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    root.distinguished_name.push(DnType::OrganizationName, "Example");
+    root.distinguished_name.push(DnType::CommonName, "R1");
+    let names = ["Shop.example", "*.shop.example", "10.0.0.1"].map(String::from);
+    let (mut params, key) = (CertificateParams::new(names).unwrap(), KeyPair::generate().unwrap());
+    (params.not_before, params.not_after) = (date_time_ymd(2026, 1, 1), date_time_ymd(2027, 1, 1));
+    change(&mut params);
+    let issuer = root.self_signed(&root_key).unwrap().pem();
+    (params.signed_by(&key, &Issuer::new(root, root_key)).unwrap(), issuer, key.serialize_pem())
+}
+
+#[test]
+fn a_bundle_is_read_and_its_key_is_kept_out_of_the_chain() {
+    let (leaf, issuer, key) = made(|params| {
+        // The example of RFC 9773, 4.1: a serial number whose first bit is set.
+        params.serial_number = Some(vec![0x87, 0x65, 0x43, 0x21].into());
+        params.use_authority_key_identifier_extension = true;
+    });
+    let bundle = format!("Bag Attributes\n{key}{}{issuer}", leaf.pem()).replace('\n', "\r\n");
+    let read = check_upload(&bundle, &bundle, NOW).unwrap();
+    assert_eq!((read.pem.chain, read.pem.key), (leaf.pem() + &issuer, key));
+    let facts = read.facts;
+    assert_eq!(facts.fingerprint, Digest::from_sha256(Sha256::digest(leaf.der()).into()));
+    assert_eq!(
+        facts.names.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
+        ["*.shop.example", "shop.example"]
+    );
+    assert_eq!((&*facts.issuer, &*facts.not_after.to_string()), ("Example R1", "2027-01-01T00:00:00.000Z"));
+    assert!(facts.renewal_id.unwrap().ends_with(".AIdlQyE"));
+}
+
+#[test]
+fn each_fault_has_its_message() {
+    let (leaf, issuer, key) = made(|_| {});
+    let (leaf, other_key) = (leaf.pem(), KeyPair::generate().unwrap().serialize_pem());
+    let changed = |change: fn(&mut CertificateParams)| {
+        let (leaf, _, key) = made(change);
+        (leaf.pem(), key)
+    };
+    for ((chain, key), words) in [
+        ((leaf.clone(), other_key), "does not fit"),
+        ((format!("{issuer}{leaf}"), key.clone()), "out of order"),
+        ((key.clone(), leaf.clone()), "no certificate found"),
+        ((leaf.clone(), leaf.clone()), "no private key found"),
+        ((leaf.replace("-----END CERTIFICATE-----", ""), key.clone()), "not valid PEM"),
+        ((key.replace("PRIVATE KEY", "CERTIFICATE"), key.clone()), "cannot be read"),
+        ((leaf.repeat(limits::CHAIN_PEM / leaf.len() + 1), key.clone()), "too large"),
+        (changed(|params| params.not_after = date_time_ymd(2026, 5, 1)), "expired at 2026-05-01"),
+        (changed(|params| params.not_before = date_time_ymd(2026, 7, 1)), "not valid before 2026-07-01"),
+        (changed(|params| params.subject_alt_names.clear()), "no DNS name"),
+        (
+            changed(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+            "not for servers",
+        ),
+    ] {
+        let error = check_upload(&chain, &key, NOW).expect_err(words).to_string();
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+#[test]
+fn keys_of_openssl_are_taken_or_refused_by_their_kind() {
+    let dir = tempfile::tempdir().unwrap();
+    for (make_key, refusal) in [
+        ("genrsa -traditional 2048", None),
+        ("ecparam -genkey -name secp384r1", None),
+        ("genpkey -algorithm ed25519", None),
+        ("genrsa 1024", Some("unsupported type")),
+        ("ecparam -genkey -name secp521r1", Some("unsupported type")),
+        ("genpkey -algorithm ed25519 -aes128 -pass pass:word", Some("encrypted")),
+        ("genrsa -traditional -aes128 -passout pass:word 1024", Some("encrypted")),
+    ] {
+        let script = format!(
+            "openssl {make_key} >key && cat key && \
+             openssl req -x509 -key key -passin pass:word -subj /CN=shop -addext subjectAltName=DNS:shop.example"
+        );
+        let output = Command::new("sh").args(["-c", &script]).current_dir(&dir).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let both = String::from_utf8(output.stdout).unwrap();
+        let chain = &both[both.find("-----BEGIN CERTIFICATE").unwrap()..];
+        let now = Timestamp::from_ms(UNIX_EPOCH.elapsed().unwrap().as_secs() * 1000 + 1000);
+        match (check_upload(chain, &both, now), refusal) {
+            (Ok(read), None) => assert_eq!(check_upload(&read.pem.chain, &read.pem.key, now), Ok(read)),
+            (Err(error), Some(words)) if error.to_string().contains(words) => {}
+            (other, _) => panic!("{make_key}: {other:?}"),
+        }
+    }
+}
