@@ -207,6 +207,11 @@ impl Heartbeats {
         (observed.listens, observed.route_ports) = (listens, route_ports);
     }
 
+    /// Notes that this server orders no certificates.
+    pub fn set_acme_off(&self, is_off: bool) {
+        self.known.lock().observed.is_acme_off = is_off;
+    }
+
     /// Ports that the edge of a node must not open; none while not all are known.
     pub fn reserved_on(&self, state: &State, node: NodeId) -> Option<BTreeSet<u16>> {
         domain::routes::ports::reserved_on(state, &self.known.lock().observed, node)
@@ -323,7 +328,7 @@ fn limit_notes(all: &BTreeMap<InstanceId, Vec<String>>) -> BTreeMap<InstanceId, 
 }
 
 fn limit_ports(ports: &Listening) -> Listening {
-    let Listening { own, others, http } = ports;
+    let Listening { own, others, certified, http } = ports;
     let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
     let limited = |http: &HttpListeners| HttpListeners {
         plain_error: cut(&http.plain_error),
@@ -331,6 +336,7 @@ fn limit_ports(ports: &Listening) -> Listening {
         ..*http
     };
     Listening {
+        certified: certified.iter().take(limits::NODE_CERTIFICATE_NAMES).cloned().collect(),
         http: http.as_ref().map(limited),
         own: own.iter().copied().take(limits::OWN_PORTS).collect(),
         others: others.iter().copied().take(limits::LISTENING_PORTS).collect(),
