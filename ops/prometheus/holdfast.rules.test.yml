@@ -929,6 +929,98 @@ tests:
       - eval_time: 15m
         alertname: HoldfastDrillOld
         exp_alerts: []
+  - name: HoldfastCertificateMissing fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_certificate_hosts{instance="a:7070", job="holdfast-server", state="missing"}'
+        values: '1x100'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HoldfastCertificateMissing
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+            exp_annotations:
+              summary: "A host of an HTTP route has no certificate: HTTPS fails there."
+              runbook: docs/runbooks/certificate-failing.md
+  - name: HoldfastCertificateMissing is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_certificate_hosts{instance="a:7070", job="holdfast-server", state="missing"}'
+        values: '0x100'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HoldfastCertificateMissing
+        exp_alerts: []
+  - name: HoldfastCertificateOrderFailing fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_certificate_orders_failing{instance="a:7070", job="holdfast-server"}'
+        values: '1x160'
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: HoldfastCertificateOrderFailing
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+            exp_annotations:
+              summary: "Ordering or renewing a certificate keeps failing."
+              runbook: docs/runbooks/certificate-failing.md
+  - name: HoldfastCertificateOrderFailing is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_certificate_orders_failing{instance="a:7070", job="holdfast-server"}'
+        values: '1x60 0x100'
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: HoldfastCertificateOrderFailing
+        exp_alerts: []
+  - name: HoldfastCertificateExpiring fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_certificate_hosts{instance="a:7070", job="holdfast-server", state="expiring"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastCertificateExpiring
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+            exp_annotations:
+              summary: "A certificate is in the last sixth of its lifetime and has not been replaced."
+              runbook: docs/runbooks/certificate-failing.md
+  - name: HoldfastCertificateExpiring is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_certificate_hosts{instance="a:7070", job="holdfast-server", state="expiring"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastCertificateExpiring
+        exp_alerts: []
+  - name: HoldfastCertificateAlmostExpired fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_certificate_left_seconds{instance="a:7070", job="holdfast-server"}'
+        values: '40000-15x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastCertificateAlmostExpired
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+            exp_annotations:
+              summary: "A certificate that is served expires within 12 hours, or has expired."
+              runbook: docs/runbooks/certificate-failing.md
+  - name: HoldfastCertificateAlmostExpired is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_certificate_left_seconds{instance="a:7070", job="holdfast-server"}'
+        values: '172800-15x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastCertificateAlmostExpired
+        exp_alerts: []
   - name: HoldfastWebhookSuspended fires
     interval: 15s
     input_series:

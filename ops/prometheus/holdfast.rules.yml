@@ -369,3 +369,37 @@ groups:
         annotations:
           summary: "No backup was restored for a trial in two weeks."
           runbook: docs/runbooks/backup-failing.md
+  - name: holdfast-certificates
+    rules:
+      - alert: HoldfastCertificateMissing
+        expr: max by (cluster, holdfast_cluster) (holdfast_certificate_hosts{state="missing"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A host of an HTTP route has no certificate: HTTPS fails there."
+          runbook: docs/runbooks/certificate-failing.md
+      - alert: HoldfastCertificateOrderFailing
+        expr: max by (cluster, holdfast_cluster) (holdfast_certificate_orders_failing) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Ordering or renewing a certificate keeps failing."
+          runbook: docs/runbooks/certificate-failing.md
+      - alert: HoldfastCertificateExpiring
+        expr: max by (cluster, holdfast_cluster) (holdfast_certificate_hosts{state="expiring"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A certificate is in the last sixth of its lifetime and has not been replaced."
+          runbook: docs/runbooks/certificate-failing.md
+      - alert: HoldfastCertificateAlmostExpired
+        expr: min by (cluster, holdfast_cluster) (holdfast_certificate_left_seconds) < 12 * 3600
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A certificate that is served expires within 12 hours, or has expired."
+          runbook: docs/runbooks/certificate-failing.md

@@ -114,6 +114,10 @@ boundaries! {
     ActDone = "act.done",
     /// A webhook has taken an event, and the log does not say so.
     WebhookArrived = "webhook.arrived",
+    /// Edges answer a challenge, and the CA was not told.
+    ChallengeOffered = "challenge.offered",
+    /// The CA has issued a certificate, and the log does not have it.
+    CertificateReceived = "certificate.received",
     /// A data key is wrapped by the newest master key, and others may not be.
     KeyWrapped = "key.wrapped",
     /// The command line has a request id for a write, and has sent nothing.

@@ -12,6 +12,8 @@ mod acts;
 mod adoption;
 #[path = "http_api/audit.rs"]
 mod audit;
+#[path = "http_api/certificates.rs"]
+mod certificates;
 #[path = "http_api/config/mod.rs"]
 mod config;
 #[path = "http_api/events.rs"]

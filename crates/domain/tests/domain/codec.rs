@@ -486,6 +486,7 @@ fn every_event() -> Vec<Event> {
     events.extend(verdicts().into_iter().map(decided).chain(of_identities()).chain(of_writers()));
     events.extend(format_2::events());
     events.extend(channels::events());
+    events.extend(crate::certificates::events());
     events
 }
 
@@ -568,10 +569,11 @@ const fn place(event: &Event) -> usize {
         Event::ReleaseDeclared { .. } => 54,
         Event::Registry(_) => 55,
         Event::RouteConfigured { .. } => 56,
+        Event::Certificate(_) => 57,
     }
 }
 
-const VARIANTS: usize = 57;
+const VARIANTS: usize = 58;
 /// How many of them there were when format 1 began.
 const BEGAN_WITH: usize = 33;
 
@@ -593,7 +595,11 @@ fn kinds_tell_variants_apart() {
     // Changes of instances, what is noted of backups, and what happens to configuration, to webhooks and to
     // secrets have a kind each.
     // Releases have one kind in both formats.
-    assert_eq!(kinds.len(), VARIANTS - 6 + changes().len() + 4 + Config::KINDS.len() + 8 + 5 + 1);
+    let of_certificates = crate::certificates::events().len();
+    assert_eq!(
+        kinds.len(),
+        VARIANTS - 7 + of_certificates + changes().len() + 4 + Config::KINDS.len() + 8 + 5 + 1
+    );
     assert!(Config::KINDS.iter().all(|kind| kinds.contains(kind)));
 }
 

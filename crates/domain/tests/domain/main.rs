@@ -4,6 +4,7 @@
 
 mod adoption;
 mod backups;
+mod certificates;
 mod channels;
 mod codec;
 mod config;

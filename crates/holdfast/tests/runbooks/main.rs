@@ -20,6 +20,7 @@ mod scene;
 mod wire;
 
 mod audit;
+mod certificates;
 mod configuration;
 mod disks;
 mod hosts;

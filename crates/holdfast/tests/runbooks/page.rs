@@ -214,8 +214,16 @@ fn words_are_filled_in_where_they_stand_alone() {
 /// Every page is walked by a test here, and every step of it: [`Page`] sees to the steps.
 #[test]
 fn every_page_is_walked() {
-    let walks =
-        ["audit.rs", "members.rs", "majority.rs", "disks.rs", "restores.rs", "hosts.rs", "configuration.rs"];
+    let walks = [
+        "audit.rs",
+        "certificates.rs",
+        "members.rs",
+        "majority.rs",
+        "disks.rs",
+        "restores.rs",
+        "hosts.rs",
+        "configuration.rs",
+    ];
     let folder_here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/runbooks");
     let code: String = walks.map(|name| fs::read_to_string(folder_here.join(name)).expect("a walk")).concat();
     for entry in fs::read_dir(folder()).expect("pages").flatten() {

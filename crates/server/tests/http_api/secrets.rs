@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use types::{ChangeId, DurationMs, EventId, SecretKey, ValueKind, limits};
 
 const VALUE: &str = "postgres://shop:sw0rdf1sh@db/shop";
-const KEYS: [&str; 2] =
+pub(crate) const KEYS: [&str; 2] =
     ["AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=", "//////////////////////////////////////////8="];
 
 fn key(text: &str) -> SecretKey {
@@ -32,7 +32,7 @@ fn key(text: &str) -> SecretKey {
 }
 
 /// A file with master keys that nobody else may read.
-fn key_file(dir: &Path, lines: &[&str]) -> PathBuf {
+pub(crate) fn key_file(dir: &Path, lines: &[&str]) -> PathBuf {
     use std::os::unix::fs::PermissionsExt as _;
     let path = dir.join("master.key");
     std::fs::write(&path, lines.join("\n")).expect("written");

@@ -12,6 +12,7 @@ use domain::{
     state::NodeState,
 };
 use parking_lot::Mutex;
+use rt::Failpoint;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -255,6 +256,7 @@ impl acme::Host for Leader {
         renewal: Renewal,
     ) -> Result<(), HostError> {
         let (org, host, renewal) = (self.org(name)?, name.clone(), Arc::new(renewal));
+        Failpoint::CertificateReceived.reached();
         let certificate = super::seal(&self.core, org, certificate).await.map_err(sealed_off)?;
         self.record(CertificateEvent::Issued { org, host, certificate, renewal }).await
     }
@@ -265,6 +267,7 @@ impl acme::Host for Leader {
         let generation = self.core.state().edge_generation;
         let all = self.until(|state, observed, now| plan::let_go(state, observed, now, generation));
         let _late = tokio::time::timeout(limits::CHALLENGE_EDGES_WAIT.into(), all).await;
+        Failpoint::ChallengeOffered.reached();
         // A dead edge must not stop renewals.
         let (state, (observed, now)) = (self.core.state(), self.core.observed());
         match live_edges(&state, &observed, now).any(|edge| edge.generation >= generation) {

@@ -1,0 +1,160 @@
+//! Certificates with a real server, a real edge and `pebble`. No instance runs: the edge's 503 page is served over TLS.
+
+use crate::{
+    hosts::SOON,
+    page::{Machine, Page},
+};
+use demo::{
+    Authority, Cli, Pebble, PebbleOptions, Platform, Role, Target, get_blocking, image::run, wait_for,
+};
+use serde_json::Value;
+use std::{fs, path::Path, process::Command, time::Duration};
+
+const HOST: &str = "shop.example";
+
+struct Site {
+    platform: Platform,
+    pebble: Pebble,
+    dir: tempfile::TempDir,
+}
+
+impl Machine for Site {
+    fn program(&self, program: &str) -> Command {
+        let mut command = self.platform.program(program);
+        command.env("HOLDFAST_SERVER", self.platform.url());
+        command
+    }
+}
+
+impl Site {
+    /// No role runs yet.
+    fn new() -> Self {
+        let dir = tempfile::Builder::new().prefix("holdfast-rb-").tempdir().expect("a directory");
+        let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
+        let platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
+        let options = PebbleOptions::new(platform.http_port(), platform.tls_port());
+        let pebble = Pebble::start(dir.path(), &options).expect("pebble");
+        for arguments in [["init", "--layout", "image"], ["new", "--image", "image:v1"]] {
+            run(Command::new("umoci").args(arguments).current_dir(platform.dir())).expect("an empty image");
+        }
+        Self { platform, pebble, dir }
+    }
+
+    /// Starts the server anew, with these flags.
+    fn serve(&mut self, flags: &[String]) {
+        self.platform.kill_hard(Role::Server);
+        self.platform.serve_with(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+        self.platform.start_server().expect("a server");
+    }
+
+    fn declare(&self) {
+        let (dir, process) = (self.platform.dir(), "memory = '64Mi', ports = [{ name = 'http', port = 80 }]");
+        let route = format!("host = '{HOST}', mode = 'http', process = 'web', port = 'http'");
+        let image = format!("image.ref = 'oci:{}/image:v1'", dir.display());
+        let text = format!(
+            "schema = 1\napp = 'shop'\n{image}\nprocesses.web = {{ {process} }}\nroutes = [{{ {route} }}]"
+        );
+        fs::write(dir.join("holdfast.toml"), text).expect("a manifest");
+        self.cli("apply --yes --no-wait").executed().expect("declared");
+    }
+
+    fn cli(&self, line: &str) -> Cli {
+        self.platform.cli(&line.split(' ').collect::<Vec<_>>()).expect("it runs")
+    }
+
+    fn says(&self, line: &str, words: &str) {
+        let said = || Some(self.cli(line)).map(|said| said.stdout + &said.stderr);
+        let found = wait_for(words, SOON, || said().filter(|said| said.contains(words)));
+        found.unwrap_or_else(|error| panic!("{line}: {error}: {:?}", said()));
+    }
+
+    fn serves(&self, root: &[u8]) {
+        let target = Target::tls(self.platform.tls_port(), HOST, root).expect("a client");
+        let answer = wait_for("HTTPS", SOON, || get_blocking(&target, "/", Duration::from_secs(3)).ok());
+        assert_eq!(answer.unwrap_or_else(|error| panic!("{error}: {:?}", self.cli("certs"))).status, 503);
+    }
+
+    fn fingerprint(&self) -> Value {
+        self.cli("certs --json").json().expect("JSON")[0]["certificate"]["fingerprint"].clone()
+    }
+}
+
+#[test]
+fn the_page_about_a_failing_certificate() {
+    let (mut site, mut page) = (Site::new(), Page::read("certificate-failing"));
+    site.serve(&[]);
+    site.platform.start_edge().expect("an edge");
+    site.declare();
+    for line in ["certs", "routes", "status", "apply --yes --no-wait", "doctor"] {
+        site.says(line, "certs upload");
+    }
+
+    let mut untrusted = site.pebble.flags();
+    untrusted.drain(2..4);
+    site.serve(&untrusted);
+    site.says("certs", "--acme-ca-file");
+    site.pebble.set_addresses(HOST, &["127.0.0.2"]).expect("another machine");
+    site.serve(&site.pebble.flags());
+    site.cli("certs renew shop.example").executed().expect("requested");
+    site.says("certs", "127.0.0.2");
+    assert!(page.says("look", &site, &[]).contains("missing"));
+
+    site.pebble.set_addresses(HOST, &[]).expect("this machine");
+    page.walk("renew", &site, &[("NAME", HOST)]);
+    site.serves(&site.pebble.root);
+    let (issued, over) = (site.fingerprint(), page.says("over", &site, &[]));
+    assert!(over.contains("valid") && over.contains("Pebble") && over.contains("90d"), "{over}");
+
+    let own = Authority::new().expect("an authority");
+    own.write_leaf(&[HOST], site.platform.dir()).expect("a certificate");
+    own.write_leaf(&[HOST], site.dir.path()).expect("another");
+    for (line, words) in [("--key ../key.pem", "key"), ("--key missing.pem", "missing.pem")] {
+        let refused = site.cli(&format!("certs upload --cert cert.pem {line}"));
+        assert!(refused.code != 0 && refused.stderr.contains(words), "{refused:?}");
+    }
+    assert_eq!(site.fingerprint(), issued);
+    page.walk("upload", &site, &[("CHAIN", "cert.pem"), ("KEY", "key.pem")]);
+    site.serves(own.der());
+    site.cli("certs delete shop.example --yes").executed().expect("deleted");
+    site.serves(&site.pebble.root);
+    assert_eq!(site.fingerprint(), issued, "it was kept");
+}
+
+#[test]
+fn an_order_is_finished_by_a_server_that_was_killed_twice_in_the_middle_of_it() {
+    let mut site = Site::new();
+    site.serve(&site.pebble.flags());
+    site.platform.stop_server_at("challenge.offered").expect("armed");
+    site.platform.start_edge().expect("an edge");
+    site.declare();
+    site.platform.server_stopped().expect("edges answer the challenge");
+    site.platform.kill_hard(Role::Server);
+    site.platform.stop_server_at("certificate.received").expect("armed");
+    site.serve(&site.pebble.flags());
+    site.platform.server_stopped().expect("the CA has issued, and nothing is stored");
+    site.serve(&site.pebble.flags());
+    site.serves(&site.pebble.root);
+
+    let ca = fs::read_to_string(site.dir.path().join("logs/pebble.log")).expect("the log of pebble");
+    let counts = ["Added order", "Issued certificate"].map(|words| ca.matches(words).count());
+    assert_eq!(counts, [1, 1], "{ca}");
+    let server = fs::read_to_string(site.platform.dir().join("logs/server.log")).expect("its log");
+    assert!(!server.contains("PRIVATE KEY"));
+}
+
+#[test]
+fn a_server_does_not_start_with_acme_flags_that_cannot_work() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for flags in [
+        "--acme-directory ca.example",
+        "--acme-ca-file missing.pem",
+        "--acme-eab-kid one",
+        "--acme-eab-key-file missing --acme-eab-kid one",
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+        // It could not listen there, so it ends even if it accepts the flags.
+        command.args(["server", "--listen", "192.0.2.1:7070"]).args(flags.split(' ')).current_dir(dir.path());
+        let said = String::from_utf8(command.output().expect("it runs").stderr).expect("text");
+        assert!(said.contains(flags.split(' ').next().expect("a flag")), "{flags}: {said}");
+    }
+}

@@ -1,0 +1,169 @@
+//! Certificates over HTTP: what is refused, who gets a key, and where none is shown.
+
+use crate::{
+    secrets::{KEYS, key_file},
+    world::*,
+};
+use api::{
+    ActDone, CertificateRequest, CertificateRow, CertificateState, Client, ClientError, Code, ConfirmedBy,
+    SecretText, routes,
+};
+use holdfast_server::encryption::{Keyring, Source};
+use log::Log as _;
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use rt::SimDisk;
+use std::path::Path;
+use types::{Digest, EventId, limits};
+
+const SHOP: &str = "shop.example";
+
+/// A certificate that is valid until the beginning of a year; the server's clock is in November 2025.
+fn certificate(host: &str, until: i32) -> CertificateRequest {
+    let mut params = CertificateParams::new([host.to_owned()]).expect("a name");
+    (params.not_before, params.not_after) = (date_time_ymd(2024, 1, 1), date_time_ymd(until, 1, 1));
+    let key = KeyPair::generate().expect("a key");
+    let chain = params.self_signed(&key).expect("signed").pem();
+    CertificateRequest { chain: SecretText::new(chain), key: SecretText::new(key.serialize_pem()) }
+}
+
+async fn routed(dir: &Path) -> World {
+    let world = World::audited(&SimDisk::new(1)).await;
+    world.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
+    let mut request = shop("registry.test/shop:1");
+    let route = serde_json::json!({ "mode": "http", "host": SHOP, "process": "web", "port": "http" });
+    request.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
+    world.owner().write(routes::APPLY, &[&"main"], world.id(), &request).await.expect("applied");
+    world
+}
+
+async fn upload(world: &World, org: &str, request: &CertificateRequest) -> Result<(), ClientError> {
+    let client = world.client(if org == "main" { OWNER } else { FOREIGN });
+    client.write(routes::CERTIFICATE_UPLOAD, &[&org], world.id(), request).await.map(drop)
+}
+
+async fn row(client: &Client, name: &str) -> CertificateRow {
+    let rows = client.rows(routes::CERTIFICATES, &[&"main"]).await.expect("rows");
+    rows.into_iter().find(|row| row.name.as_str() == name).expect("listed")
+}
+
+async fn fingerprint(world: &World, name: &str) -> Digest {
+    row(&world.owner(), name).await.certificate.expect("it has one").fingerprint
+}
+
+fn planned(world: &World) -> Vec<Digest> {
+    domain::node_plans::edge_plan(&world.core.state(), "log").certificates.into_values().collect()
+}
+
+#[tokio::test]
+async fn only_an_edge_gets_a_key_and_only_one_of_its_plan() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let world = routed(dir.path()).await;
+    assert_eq!(row(&world.owner(), SHOP).await.state, CertificateState::Missing);
+    assert!(world.figures().await.contains("holdfast_certificate_hosts{state=\"missing\"} 1\n"));
+    let own = certificate(SHOP, 2027);
+    upload(&world, "main", &own).await.expect("uploaded");
+    upload(&world, "main", &certificate("idle.example", 2027)).await.expect("uploaded");
+    assert_eq!(row(&world.client(VIEWER), SHOP).await.state, CertificateState::Valid);
+    assert_eq!(row(&world.owner(), "idle.example").await.state, CertificateState::Unused);
+    assert!(world.figures().await.contains("holdfast_certificate_hosts{state=\"valid\"} 1\n"));
+    let both = [fingerprint(&world, SHOP).await, fingerprint(&world, "idle.example").await];
+    assert_eq!(planned(&world), both[..1]);
+
+    // The old master key is gone after a rotation.
+    key_file(dir.path(), &[KEYS[1], KEYS[0]]);
+    world.core.rewrap_keys().await.expect("rotated");
+    let new = Keyring::new(Source::File(key_file(dir.path(), &KEYS[1..]))).await;
+    new.open(None, world.core.state().secrets.own.as_ref().expect("made")).await.expect("wrapped anew");
+
+    let fetched = world.node(NODE_ONE).certificates(&both).await.expect("an edge");
+    assert_eq!(fetched.len(), 1);
+    let public = |pem: &str| KeyPair::from_pem(pem).expect("a key").public_key_pem();
+    assert_eq!((&fetched[0].fingerprint, public(&fetched[0].key)), (&both[0], public(own.key.reveal())));
+    for (secret, code) in [(NODE_TWO, Code::Forbidden), (OWNER, Code::Forbidden)] {
+        assert_eq!(world.node(secret).certificates(&both).await.expect_err("no edge").code(), Some(code));
+    }
+    let many: Vec<Digest> =
+        (0..=limits::CERTIFICATES_FETCHED).map(|n| Digest::from_sha256([n as u8; 32])).collect();
+    assert!(world.node(NODE_ONE).certificates(&many[1..]).await.expect("as many as allowed").is_empty());
+    world.node(NODE_ONE).certificates(&many).await.expect_err("too many");
+    let (path, id, body) =
+        (routes::NODE_DISABLE.filled(&["one"]), world.id(), serde_json::json!({ "reason": "test" }));
+    let told = world.owner().explain_act(&path, id, &body).await.expect("explained");
+    let confirmed = Some((told.token.as_str(), ConfirmedBy::Script));
+    world.owner().run_act::<ActDone>(&path, id, confirmed, &body).await.expect("disabled");
+    assert!(world.node(NODE_ONE).certificates(&both).await.unwrap_or_default().is_empty());
+}
+
+#[tokio::test]
+async fn a_bad_certificate_is_refused_and_what_served_stays() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let world = routed(dir.path()).await;
+    let good = certificate(SHOP, 2027);
+    upload(&world, "main", &good).await.expect("uploaded");
+    let before = planned(&world);
+    let unfit = CertificateRequest { key: good.key.clone(), ..certificate(SHOP, 2027) };
+    let swapped = CertificateRequest { chain: good.key.clone(), key: good.chain.clone() };
+    for (org, request, code, words) in [
+        ("main", unfit, Code::InvalidValue, "key"),
+        ("main", swapped, Code::InvalidValue, "certificate"),
+        ("main", certificate(SHOP, 2025), Code::InvalidValue, "expired"),
+        ("other", certificate(SHOP, 2027), Code::Conflict, "routed by another org"),
+    ] {
+        let error = upload(&world, org, &request).await.expect_err("refused");
+        assert!(error.code() == Some(code) && error.to_string().contains(words), "{error}");
+    }
+    let off = world.owner().write(routes::CERTIFICATE_RENEW, &[&"main", &SHOP], world.id(), &()).await;
+    assert!(off.expect_err("no CA").to_string().contains("--acme-directory off"));
+    assert_eq!(planned(&world), before);
+
+    let line = good.key.reveal().lines().nth(2).expect("a line of the key");
+    let stored = world.log.read(EventId::ZERO, 1000).expect("the log");
+    let mut seen = vec![format!("{stored:?}").replace("\\n", "")];
+    for path in [routes::EVENTS.path(), routes::AUDIT.path()] {
+        let answer = world.bare("GET", path).bearer_auth(OWNER).send().await.expect("an answer");
+        seen.push(answer.text().await.expect("text"));
+    }
+    assert!(seen[0].contains("BEGIN CERTIFICATE") && seen[1].contains("certificate.uploaded"), "{seen:?}");
+    assert!(!seen[1].contains("sealed\":\"") && seen[2].contains("certificate"), "{seen:?}");
+    assert!(seen.iter().all(|text| !text.contains(line)));
+}
+
+#[tokio::test]
+async fn a_certificate_of_another_org_is_never_served() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let world = routed(dir.path()).await;
+    upload(&world, "other", &certificate("*.blog.example", 2027)).await.expect("no route has it yet");
+    let mut request = shop("registry.test/shop:1");
+    let route =
+        serde_json::json!({ "mode": "http", "host": "a.blog.example", "process": "web", "port": "http" });
+    request.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
+    world
+        .owner()
+        .write(routes::APPLY, &[&"main"], world.id(), &request)
+        .await
+        .expect("an upload reserves nothing");
+    assert_eq!(planned(&world), []);
+    assert_eq!(world.owner().rows(routes::CERTIFICATES, &[&"main"]).await.expect("rows").len(), 2);
+    let again = upload(&world, "other", &certificate("*.blog.example", 2027)).await;
+    assert_eq!(again.expect_err("it covers a host of main").code(), Some(Code::Conflict));
+}
+
+#[tokio::test]
+async fn deleting_says_what_stops_and_is_bound_to_the_certificate_that_was_shown() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let world = routed(dir.path()).await;
+    upload(&world, "main", &certificate(SHOP, 2027)).await.expect("uploaded");
+    let (owner, nothing) = (world.owner(), serde_json::json!({}));
+    let path = routes::CERTIFICATE_DELETE.filled(&["main", SHOP]);
+    for is_replaced in [true, false] {
+        let id = world.id();
+        let told = owner.explain_act(&path, id, &nothing).await.expect("explained");
+        assert!(told.will[1].starts_with("edges stop serving it for shop.example"), "{told:?}");
+        if is_replaced {
+            upload(&world, "main", &certificate(SHOP, 2028)).await.expect("uploaded");
+        }
+        let confirmed = Some((told.token.as_str(), ConfirmedBy::Script));
+        let done = owner.run_act::<ActDone>(&path, id, confirmed, &nothing).await;
+        assert_eq!((done.is_ok(), planned(&world).is_empty()), (!is_replaced, !is_replaced), "{done:?}");
+    }
+}
