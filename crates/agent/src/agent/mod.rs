@@ -49,7 +49,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use types::{
-    Generation, InstanceId,
+    Generation, HostPattern, InstanceId,
     history::Held,
     limits,
     plan::{Change, NodePlan, Reason},
@@ -220,6 +220,7 @@ impl Agent {
         let logs = &shared.containers.logs;
         tasks.spawn(logs::rotate(Arc::clone(logs)));
         tasks.spawn(logs::compress_and_evict(Arc::clone(logs), inner.pressure.subscribe()));
+        tasks.spawn(logs::receive_access(Arc::clone(logs), inner.plan.subscribe()));
         let offsets = AgentPaths::new(&inner.config.data_dir).deliveries;
         logs::forget_others(&offsets, &inner.config.logs_to);
         for delivery in &inner.deliveries {
@@ -287,6 +288,15 @@ impl Inner {
     fn running(&self) -> Vec<InstanceId> {
         let all = self.supervised.lock();
         all.iter().filter(|(_, one)| one.status.lock().is_running).map(|(id, _)| *id).collect()
+    }
+
+    /// Other hosts that the certificates of instances are for.
+    fn certified(&self) -> BTreeSet<(InstanceId, HostPattern)> {
+        let all = self.supervised.lock();
+        let names = all
+            .iter()
+            .flat_map(|(id, one)| one.status.lock().certified.clone().into_iter().map(|name| (*id, name)));
+        names.take(limits::NODE_CERTIFICATE_NAMES).collect()
     }
 
     /// Notes for users about instances that run or are starting. Also counts new out-of-memory kills.
