@@ -70,7 +70,7 @@ impl Age {
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
 pub enum CertificateEvent {
-    /// A user uploaded a certificate. For each of its names it replaces what was uploaded before.
+    /// A user uploaded a certificate. For each name that it covers it replaces what was uploaded before.
     Uploaded { org: OrgId, certificate: Arc<Certificate> },
     /// A user deleted a certificate, for all of its names.
     Deleted { org: OrgId, fingerprint: Digest },
@@ -366,6 +366,11 @@ impl Certificates {
         };
         match event.clone() {
             CertificateEvent::Uploaded { org, certificate } => {
+                let covered =
+                    self.uploaded.keys().filter(|(of, name)| *of == org && certificate.facts.covers(name));
+                for key in covered.cloned().collect::<Vec<_>>() {
+                    self.uploaded.remove(&key);
+                }
                 let names = certificate.facts.names.iter();
                 self.uploaded.extend(names.map(|name| ((org, name.clone()), stored(&certificate, true))));
             }

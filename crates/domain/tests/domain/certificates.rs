@@ -130,9 +130,9 @@ fn an_uploaded_certificate_is_served_while_it_is_valid_and_then_acme_takes_over(
 fn an_upload_replaces_earlier_ones_name_by_name_and_is_deleted_as_a_whole() {
     let mut world = shop();
     route(&mut world, "blog", "blog.acme.example");
+    upload(&mut world, 3, &["*.acme.example"], 90);
     upload(&mut world, 1, &["blog.acme.example", SHOP], 90);
     upload(&mut world, 2, &[SHOP], 90);
-    upload(&mut world, 3, &["*.acme.example"], 90);
     assert_eq!([SHOP, "blog.acme.example"].map(|name| served(&world, name)), [2, 1].map(|n| Some(print(n))));
     let delete = |world: &World, org| CertificateCommand::Delete {
         org,
@@ -143,6 +143,8 @@ fn an_upload_replaces_earlier_ones_name_by_name_and_is_deleted_as_a_whole() {
     assert!(matches!(run(&mut world, foreign), Err(Rejection::NotFound { .. })));
     assert_eq!(run(&mut world, own).expect("deleted"), ["act.confirmed", "certificate.deleted"]);
     assert_eq!(served(&world, "blog.acme.example"), Some(print(3)));
+    upload(&mut world, 4, &["*.acme.example"], 90);
+    assert_eq!(served(&world, SHOP), Some(print(4)), "a wildcard replaces what it covers");
 }
 
 #[test]

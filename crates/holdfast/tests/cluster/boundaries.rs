@@ -123,10 +123,17 @@ fn fm_p2_no_boundary_is_left_out() {
     let rows = [BEFORE, PROMISES, DURING, AFTER, HANDING, ELECTING].concat();
     // That of a join is in `joining`, that of webhooks in `webhooks`, that of master keys in the failure model's
     // `secrets`, those of a repair are in `damage`; those of writes, of acts that are requests and of the command
-    // line are in the tests of operators' control.
+    // line are in the tests of operators' control, and those of certificates are with the runbooks.
     let operators = ["write.", "act.explained", "act.judged", "act.done", "call."];
     let elsewhere = |at: &Failpoint| {
-        [MemberAdmitted, WebhookArrived, KeyWrapped].contains(at)
+        [
+            MemberAdmitted,
+            WebhookArrived,
+            KeyWrapped,
+            Failpoint::ChallengeOffered,
+            Failpoint::CertificateReceived,
+        ]
+        .contains(at)
             || REPAIR.contains(at)
             || operators.iter().any(|name| at.name().starts_with(name))
     };
