@@ -100,7 +100,7 @@ impl Ca {
         loop {
             let answer = self.send_once(request).await;
             sent += 1;
-            let has_time = sent < sends && began.elapsed() < limits::ACME_REQUEST.into();
+            let has_time = sent < sends && began.elapsed() < std::time::Duration::from(limits::ACME_REQUEST);
             match answer {
                 Err(error) if has_time && is_passing(&error) => {
                     let asked = error.retry_after.map(Duration::from).unwrap_or_default();

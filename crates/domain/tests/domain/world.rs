@@ -16,7 +16,7 @@ use types::{
     manifest::{
         self, DeployPolicy, Image, Manifest, Port, Process, ProxyProtocol, RouteMode, SCHEMA, Strategy,
     },
-    plan::{Capacity, Change, Desired, NodeRole, PinnedImage, Reason, RouteMatch, Transition},
+    plan::{Capacity, Change, Desired, NodeRole, PinnedImage, Reason, Transition},
 };
 
 pub fn name(text: &str) -> Name {
@@ -409,11 +409,10 @@ impl World {
             for backend in route.backends {
                 let instance = &self.state.instances[&backend.instance];
                 let own = &self.state.releases[&instance.release].manifest;
-                let RouteMatch::Tls { host } = &route.matches else { panic!("only names here") };
                 let declared = own
                     .routes
                     .iter()
-                    .find(|own| own.host.as_ref() == Some(host) && own.process == instance.process);
+                    .find(|own| own.host == route.matches.host() && own.process == instance.process);
                 let Some(declared) = declared else { continue };
                 let ports = &own.processes[&instance.process].ports;
                 let port = ports.iter().find(|port| port.name == declared.port).expect("a sound manifest");
