@@ -100,11 +100,13 @@ impl<H: Host> Shared<H> {
             now,
         }
         .plan();
-        for (wanted, job) in plan.start {
+        let wake = plan.wake;
+        let start: Vec<_> = plan.start.into_iter().map(|(wanted, job)| (wanted.clone(), job)).collect();
+        for (wanted, job) in start {
             memory.running.insert(wanted.name.clone(), job.clone());
-            jobs.spawn(self.clone().work(wanted.clone(), job));
+            jobs.spawn(self.clone().work(wanted, job));
         }
-        plan.wake
+        wake
     }
 
     async fn work(self: Arc<Self>, wanted: Wanted, job: Job) -> HostPattern {

@@ -401,7 +401,9 @@ impl Certificates {
             CertificateEvent::Aged { org, fingerprint, age, .. } => {
                 for map in [&mut self.uploaded, &mut self.issued] {
                     for key in Self::names_of(map, org, &fingerprint) {
-                        if let Some(found) = map.get_mut(&key) { found.age = age; }
+                        if let Some(found) = map.get_mut(&key) {
+                            found.age = age;
+                        }
                     }
                 }
             }

@@ -144,9 +144,13 @@ impl ControlLink for ToControl {
         .boxed()
     }
 
-    fn certificates(&self, fingerprints: Vec<Digest>) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
+    fn certificates(
+        &self,
+        fingerprints: Vec<Digest>,
+    ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
         let all = self.0.certificates.lock().expect("not poisoned");
-        let found = all.iter().filter(|certified| fingerprints.contains(&certified.fingerprint)).cloned().collect();
+        let found =
+            all.iter().filter(|certified| fingerprints.contains(&certified.fingerprint)).cloned().collect();
         let is_up = self.0.up.load(SeqCst);
         async move { if is_up { Ok(found) } else { Err(unreachable("the control plane is away")) } }.boxed()
     }

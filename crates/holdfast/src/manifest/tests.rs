@@ -43,7 +43,7 @@ fn the_manifest_of_the_documentation_is_taken() {
     let manifest = parse("holdfast.toml", GOOD).expect("good");
     assert_eq!(manifest.app.as_str(), "shop");
     assert_eq!(manifest.processes.len(), 1);
-    assert_eq!(manifest.routes[0].host.as_ref().map(types::HostName::as_str), Some("shop.example"));
+    assert_eq!(manifest.routes[0].host.as_ref().map(types::HostPattern::as_str), Some("shop.example"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Certificates: list, upload, renew, delete. A private key leaves the server only for an edge whose plan names it.
 
-pub(crate) mod worker;
+pub mod worker;
 
 use super::nodes::plans::check_role;
 use crate::{
