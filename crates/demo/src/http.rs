@@ -63,11 +63,16 @@ impl Target {
     pub async fn connect(&self) -> io::Result<Connection> {
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
-        let stream: Box<dyn Stream> = match &self.tls {
-            None => Box::new(stream),
-            Some((name, connector)) => Box::new(connector.connect(name.clone(), stream).await?),
+        let (stream, host, certificate): (Box<dyn Stream>, _, _) = match &self.tls {
+            None => (Box::new(stream), "demo".to_owned(), None),
+            Some((name, connector)) => {
+                let stream = connector.connect(name.clone(), stream).await?;
+                let leaf =
+                    stream.get_ref().1.peer_certificates().and_then(|chain| Some(chain.first()?.to_vec()));
+                (Box::new(stream), name.to_str().into_owned(), leaf)
+            }
         };
-        Ok(Connection { stream, buffer: Vec::new(), opened: Instant::now() })
+        Ok(Connection { stream, host, certificate, buffer: Vec::new(), opened: Instant::now() })
     }
 }
 
@@ -77,6 +82,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 /// An open connection.
 pub struct Connection {
     stream: Box<dyn Stream>,
+    host: String,
+    certificate: Option<Vec<u8>>,
     buffer: Vec<u8>,
     opened: Instant,
 }
@@ -90,6 +97,8 @@ pub struct Answer {
     pub body: Vec<u8>,
     /// Whether it has `Connection: close`.
     pub closes: bool,
+    /// The server's certificate in DER; `None` without TLS.
+    pub certificate: Option<Vec<u8>>,
 }
 
 impl Connection {
@@ -103,12 +112,12 @@ impl Connection {
     /// # Errors
     /// The connection ends before the answer does, or the answer is not HTTP.
     pub async fn get(&mut self, path: &str) -> io::Result<Answer> {
-        let request = format!("GET {path} HTTP/1.1\r\nhost: demo\r\n\r\n");
+        let request = format!("GET {path} HTTP/1.1\r\nhost: {}\r\n\r\n", self.host);
         self.stream.write_all(request.as_bytes()).await?;
         self.stream.flush().await?;
         loop {
             if let Some(answer) = parse(&mut self.buffer)? {
-                return Ok(answer);
+                return Ok(Answer { certificate: self.certificate.clone(), ..answer });
             }
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
                 return Err(io::Error::new(
@@ -144,7 +153,7 @@ fn parse(buffer: &mut Vec<u8>) -> io::Result<Option<Answer>> {
     let closes = header("connection").is_some_and(|value| value == "close");
     let body = buffer[end + 4..end + 4 + length].to_vec();
     buffer.drain(..end + 4 + length);
-    Ok(Some(Answer { status, body, closes }))
+    Ok(Some(Answer { status, body, closes, certificate: None }))
 }
 
 /// Requests a page with a new connection.

@@ -93,14 +93,14 @@ impl Load {
     /// # Errors
     /// The thread cannot be started.
     pub fn start(routes: &Routes) -> Outcome<Self> {
-        Self::start_with(routes, None)
+        Self::start_with(routes, None, None)
     }
 
-    /// [`Load::start`] with additional clients for another page.
+    /// [`Load::start`] with additional clients for another page, and for an HTTP route.
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub fn start_with(routes: &Routes, page: Option<&'static str>) -> Outcome<Self> {
+    pub fn start_with(routes: &Routes, page: Option<&'static str>, https: Option<&Target>) -> Outcome<Self> {
         let group = |name, target: &Target, style, clients, every_ms| ClientGroup {
             name,
             path: "/",
@@ -120,6 +120,10 @@ impl Load {
         groups.extend(
             page.map(|path| ClientGroup { path, ..group("asking", &routes.tcp, Style::New, 2, 100) }),
         );
+        if let Some(https) = https {
+            groups.push(group("new https", https, Style::New, 2, 40));
+            groups.push(group("lasting https", https, Style::Lasting, 4, 20));
+        }
         let clients = groups.iter().map(|group| group.clients).sum();
         let shared = Arc::new(Shared {
             tally: Mutex::default(),

@@ -2,6 +2,7 @@
 //! requests.
 
 mod configuration;
+mod https;
 mod neighbours;
 
 use crate::summary::{ENOUGH, Summary};
@@ -12,6 +13,7 @@ use demo::{
     image::{Behaviour, Recipe, build},
     wait_for,
 };
+use https::Https;
 use neighbours::Outside;
 use std::{
     path::Path,
@@ -31,6 +33,7 @@ pub struct Scenario {
     pub summary: Summary,
     load: Option<Load>,
     routes: Routes,
+    https: Https,
     given: Given,
     outage: Duration,
     /// A server that the app connects to.
@@ -59,12 +62,14 @@ impl Scenario {
         }
         say("starting server, agent and edge as three processes");
         let mut platform = Platform::new(binary, dir)?;
+        let https = Https::start(dir, &mut platform, outage)?;
         platform.start()?;
         println!("   API at {}", platform.url());
         let routes = platform.routes(HOST, authority.der())?;
         let (summary, given) = Default::default();
         let _outside = Outside::start(dir)?;
-        let scenario = Self { platform, registry, summary, load: None, routes, given, outage, _outside };
+        let scenario =
+            Self { platform, registry, summary, load: None, routes, https, given, outage, _outside };
         scenario.deploy_database(&dir.join("store"))?;
         Ok(scenario)
     }
@@ -72,6 +77,7 @@ impl Scenario {
     /// Runs all phases.
     pub fn run(&mut self) -> Outcome {
         self.deploy_first()?;
+        self.get_certificate()?;
         self.serve()?;
         self.deploy_with_secret()?;
         self.publish_value()?;
@@ -79,6 +85,7 @@ impl Scenario {
         self.roll_back()?;
         self.kill_instance()?;
         self.eat_memory()?;
+        self.renew_certificate()?;
         self.lose_server()?;
         self.cut_power()?;
         self.rebuild_views()?;
@@ -104,7 +111,7 @@ impl Scenario {
         // The variables belong to the process, whose table the routes end.
         let text =
             manifest.text().replacen("\n[[routes]]", &format!("{}\n[[routes]]", neighbours::variables()), 1);
-        text + &configuration::wanted(version)
+        text + &https::route() + &configuration::wanted(version)
     }
 
     /// Waits until the app answers on both routes.
@@ -162,12 +169,14 @@ impl Scenario {
         println!("{}", indent(&receipt.stdout));
         println!("   every route answers after {} ms", self.summary.ready_ms);
         self.converged()?;
-        self.load = Some(Load::start_with(&self.routes, Some("/asks"))?);
+        self.load = Some(Load::start_with(&self.routes, Some("/asks"), None)?);
         self.record("deploy v1", 0, "the load begins when the first version answers")
     }
 
     fn serve(&mut self) -> Outcome {
-        say("requests through the edge, by server name and by port, on new and on lasting connections");
+        say(
+            "requests through the edge, by HTTPS, by server name and by port, on new and on lasting connections",
+        );
         sleep(Duration::from_secs(4));
         self.record("requests by server name and by port", 0, "nothing is being done to the platform")
     }
@@ -270,9 +279,12 @@ impl Scenario {
     }
 
     fn cut_power(&mut self) -> Outcome {
-        say("power cut: SIGKILL of server, agent, edge and every instance; only agent and edge start again");
+        say(
+            "power cut: SIGKILL of server, CA, agent, edge and every instance; only agent and edge start again",
+        );
         let before = self.platform.running();
         self.platform.cut_power()?;
+        self.https.stop();
         if before.iter().any(|running| running.main().runs()) {
             return Err(Failure("an instance survived the power cut".into()));
         }
@@ -280,6 +292,7 @@ impl Scenario {
         self.platform.start_agent()?;
         self.platform.start_edge()?;
         self.answered(SOON)?;
+        wait_for("an answer over HTTPS, with the certificate from disk", SOON, || self.https.served())?;
         self.summary.cold_start_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
         println!(
             "   every route answers {} ms after agent and edge were started",

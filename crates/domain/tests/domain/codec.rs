@@ -487,6 +487,7 @@ fn every_event() -> Vec<Event> {
     events.extend(format_2::events());
     events.extend(channels::events());
     events.extend(crate::certificates::events());
+    events.extend(crate::http_routes::events());
     events
 }
 

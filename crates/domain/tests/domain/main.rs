@@ -12,6 +12,7 @@ mod correction;
 mod deletion;
 mod format_2;
 mod grants;
+mod http_routes;
 mod members;
 mod people;
 mod planning;

@@ -149,7 +149,7 @@ impl Downloading {
         };
         self.waiting_since = None;
         let frame = frame.transpose().map_err(|error| {
-            self.exchange.report(&format_args!("the response is incomplete: {error}"));
+            self.exchange.cut_off(&error);
             Refusal::BadGateway
         })?;
         self.exchange.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len) as u64;

@@ -11,6 +11,7 @@ use hyper::{
     http::request::Parts,
 };
 use std::{
+    error::Error as _,
     fmt::Display,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
@@ -99,6 +100,13 @@ impl Exchange {
         self.status = Some(status);
         self.counters.latency.observe(self.started.elapsed());
         self.counters.count_response(status.as_u16());
+    }
+
+    /// Counts and reports that the instance has ended its connection before the response was complete.
+    pub fn cut_off(&self, error: &hyper::Error) {
+        self.open.iter().for_each(OpenConnection::backend_closed_first);
+        let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        self.report(&format_args!("{error}{cause}"));
     }
 
     /// Writes to the edge's log why the request failed, with the id that its client is shown.

@@ -32,7 +32,12 @@ use hyper::{
     upgrade::OnUpgrade,
 };
 use parking_lot::Mutex;
-use std::{error::Error, io, sync::Arc, time::Duration};
+use std::{
+    error::Error,
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep_until};
 use types::{HostName, limits, manifest::HttpOptions};
 
@@ -45,7 +50,7 @@ const ATTEMPTS: usize = 3;
 pub async fn handle(request: InProgress, incoming: Request<Incoming>) -> Response<Download> {
     let (client, (head, body)) = (Arc::clone(&request.client), incoming.into_parts());
     let (id, form, version) = (request_id(&client.shared, &head), Form::of(&head), head.version);
-    let mut is_last = client.shared.accepting.is_cancelled();
+    let mut is_last = false;
     let mut response = match admit(request, &id, &head) {
         Ok(Admitted::Answered(response)) => response,
         Ok(Admitted::Routed(exchange, origin)) => forward(exchange, &origin, head, body, form).await,
@@ -56,7 +61,8 @@ pub async fn handle(request: InProgress, incoming: Request<Incoming>) -> Respons
             pages::refusal(refusal, &id, form)
         }
     };
-    if is_last && version != Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    let may_close = version != Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS;
+    if may_close && (is_last || client.shared.accepting.is_cancelled()) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
@@ -261,12 +267,13 @@ async fn send(
             }
             (None, Some(copy)) if connection.is_reused && !error.error().is_parse() => {
                 may_repeat = false;
+                target.counters.closed_first.fetch_add(1, Relaxed);
                 (copy, Choice::Only(target))
             }
             (None, _) => {
                 let of_client = upload.and_then(|upload| upload.lock().failure);
                 return Err(of_client.unwrap_or_else(|| {
-                    exchange.report(&format_args!("{:?}", error.error()));
+                    exchange.cut_off(error.error());
                     Refusal::BadGateway
                 }));
             }

@@ -4,6 +4,7 @@
 mod stage;
 
 mod failing;
+mod http;
 mod plans;
 mod ports;
 mod routing;

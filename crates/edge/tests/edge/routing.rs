@@ -28,13 +28,13 @@ async fn names_reach_the_environment_that_owns_them() {
         assert_eq!(visit(edge.tls(), "BLOG.Test").await.expect("served"), who(&blog.backend));
     }
     for fragment in [32, 50, 200] {
-        let speech = Speech { fragment: Some(fragment), nameless: false };
+        let speech = Speech { fragment: Some(fragment), nameless: false, protocol: None };
         let mut stream = tls_connect(edge.tls(), "shop.test", speech).await.expect("records do not matter");
         assert_eq!(read_who(&mut stream).await.expect("served"), who(&shop.backend));
     }
     assert!(visit(edge.tls(), "other.test").await.is_err(), "nobody owns it");
     assert!(visit(edge.tls(), "www.shop.test").await.is_err(), "nobody owns it");
-    let speech = Speech { fragment: None, nameless: true };
+    let speech = Speech { fragment: None, nameless: true, protocol: None };
     assert!(tls_connect(edge.tls(), "shop.test", speech).await.is_err(), "there is no default");
     assert!(say_and_wait(edge.tls(), b"GET / HTTP/1.1\r\n\r\n").await.is_empty());
     until("every end is counted", || {
@@ -237,4 +237,34 @@ async fn each_backend_gets_the_protocol_it_declares() {
         assert!(got.ends_with(b"hello"));
     }
     edge.stop().await;
+}
+
+#[tokio::test]
+async fn postgresql_clients_are_routed_by_server_name() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+    const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
+    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
+    let (secure, front) =
+        (Server::tls(1, env(1)).await, tokio::net::TcpListener::bind(loopback(0)).await.expect("free"));
+    let database = Backend::new(instance(2), env(1), front.local_addr().expect("bound"));
+    control.publish(plan(1, vec![tls_route(env(1), "db.test", vec![database])]));
+    let edge = start(config(dir.path()), Some(&control));
+    until("the plan is in effect", || control.acknowledged() == 1).await;
+    let inner = secure.backend.address;
+    tokio::spawn(async move {
+        let (mut stream, _) = front.accept().await?;
+        assert_eq!(stream.read_u64().await?.to_be_bytes(), SSL_REQUEST);
+        stream.write_all(b"S").await?;
+        tokio::io::copy_bidirectional(&mut stream, &mut tokio::net::TcpStream::connect(inner).await?).await
+    });
+    let mut stream = tokio::net::TcpStream::connect(edge.tls()).await.expect("accepted");
+    for (request, answer) in [(GSS_REQUEST, b'N'), (SSL_REQUEST, b'S')] {
+        stream.write_all(&request).await.expect("written");
+        assert_eq!(stream.read_u8().await.expect("an answer"), answer);
+    }
+    let mut stream = tls_over(stream, "db.test", Speech::default()).await.expect("a handshake");
+    assert_eq!(read_who(&mut stream).await.expect("a line"), who(&secure.backend));
+    let without_tls = [0, 0, 0, 8, 0, 3, 0, 0];
+    assert_eq!(say_and_wait(edge.tls(), &without_tls).await, b"");
 }

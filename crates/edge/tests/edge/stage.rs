@@ -339,7 +339,7 @@ mod any_certificate {
     use rustls::{
         DigitallySignedStruct, Error, SignatureScheme,
         client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        crypto::{verify_tls12_signature, verify_tls13_signature},
+        crypto::verify_tls12_signature,
         pki_types::{CertificateDer, ServerName, UnixTime},
     };
 
@@ -364,11 +364,12 @@ mod any_certificate {
         }
         fn verify_tls13_signature(
             &self,
-            message: &[u8],
-            cert: &CertificateDer<'_>,
-            dss: &DigitallySignedStruct,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, cert, dss, &self.0.signature_verification_algorithms)
+            // Not checked: the certificate of an ACME challenge has a critical extension that rustls refuses.
+            Ok(HandshakeSignatureValid::assertion())
         }
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
             self.0.signature_verification_algorithms.supported_schemes()
@@ -383,6 +384,8 @@ pub struct Speech {
     pub fragment: Option<usize>,
     /// Sends no server name.
     pub nameless: bool,
+    /// The application protocol that it offers.
+    pub protocol: Option<&'static str>,
 }
 
 pub async fn tls_connect(edge: SocketAddr, host: &str, speech: Speech) -> io::Result<TlsStream<TcpStream>> {
@@ -397,6 +400,7 @@ pub async fn tls_over(stream: TcpStream, host: &str, speech: Speech) -> io::Resu
         .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider())))
         .with_no_client_auth();
     config.max_fragment_size = speech.fragment;
+    config.alpn_protocols = speech.protocol.into_iter().map(Vec::from).collect();
     config.enable_sni = !speech.nameless;
     stream.set_nodelay(true)?;
     let host = host.to_owned().try_into().expect("a server name");

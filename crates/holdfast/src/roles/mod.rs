@@ -64,7 +64,7 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         Role::Up(args) => up::run(*args, global, command_line),
         Role::Server(args) => rt::block_on(&process::runtime()?, server::run(args)),
         Role::Agent(args) => rt::block_on(&process::runtime()?, agent::run(args, global)),
-        Role::Edge(args) => rt::block_on(&process::runtime()?, edge::run(args, global)),
+        Role::Edge(args) => rt::block_on(&process::edge_runtime()?, edge::run(args, global)),
         Role::Resolver { directory } => helper(::agent::resolve(&directory)),
         Role::Relay { directory } => helper(::agent::relay(&directory)),
     }

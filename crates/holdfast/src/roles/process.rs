@@ -43,7 +43,19 @@ pub fn init_logging(form: Form, default: &str) {
 
 /// The runtime of a role.
 pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    build(tokio::runtime::Builder::new_multi_thread())
+}
+
+/// The same, but with one core a single thread, which need not look for the work of others.
+pub fn edge_runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    match std::thread::available_parallelism().map_or(1, usize::from) {
+        1 => build(tokio::runtime::Builder::new_current_thread()),
+        _ => runtime(),
+    }
+}
+
+fn build(mut builder: tokio::runtime::Builder) -> Result<tokio::runtime::Runtime, Failure> {
+    let runtime = builder.enable_all().build();
     runtime.map_err(|error| Failure::cannot_start(format!("cannot start threads: {error}"), None))
 }
 

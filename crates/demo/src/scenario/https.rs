@@ -1,0 +1,80 @@
+//! HTTPS by itself: a name gets its certificate from Debian's `pebble`, a real ACME server, and a new one in time.
+
+use super::{SOON, Scenario, indent, say};
+use demo::{Load, Outcome, Pebble, PebbleOptions, Platform, Target, get_blocking, wait_for};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+/// The name whose TLS ends at the edge.
+const HOST: &str = "www.demo.example";
+/// How much longer a certificate is valid than the server is away: enough for the power cut after that.
+const MARGIN: Duration = Duration::from_secs(70);
+
+/// The certificate authority, and a client that trusts only its root.
+pub struct Https {
+    pebble: Pebble,
+    pub target: Target,
+    lifetime: Duration,
+}
+
+impl Https {
+    /// Starts the authority, and makes the next server of the platform use it.
+    pub fn start(dir: &Path, platform: &mut Platform, outage: Duration) -> Outcome<Self> {
+        let lifetime = outage + MARGIN;
+        let options =
+            PebbleOptions { lifetime, ..PebbleOptions::new(platform.http_port(), platform.tls_port()) };
+        let pebble = Pebble::start(dir, &options)?;
+        platform.serve_with(&pebble.flags().iter().map(String::as_str).collect::<Vec<_>>());
+        Ok(Self { target: Target::tls(platform.tls_port(), HOST, &pebble.root)?, pebble, lifetime })
+    }
+
+    /// Ends the authority, as a power cut does.
+    pub fn stop(&mut self) {
+        self.pebble.stop();
+    }
+
+    /// The certificate that the edge serves, if the client accepts it and the app answers.
+    pub fn served(&self) -> Option<Vec<u8>> {
+        let answer = get_blocking(&self.target, "/", Duration::from_secs(3)).ok()?;
+        answer.certificate.filter(|_| answer.status == 200)
+    }
+}
+
+/// The route in the manifest. Its port is checked by HTTP, so it needs no mode.
+pub(super) fn route() -> String {
+    format!("\n[[routes]]\nhost = \"{HOST}\"\nprocess = \"web\"\nport = \"http\"\n")
+}
+
+impl Scenario {
+    /// Waits for the first certificate. From then on the load has HTTPS clients too.
+    pub(super) fn get_certificate(&mut self) -> Outcome {
+        say(&format!("{HOST} has an HTTP route, so it gets a certificate from pebble: holdfast certs"));
+        wait_for("an answer over HTTPS with a certificate of pebble", SOON, || self.https.served())?;
+        self.show_certificates()?;
+        let next = Load::start_with(&self.routes, Some("/asks"), Some(&self.https.target))?;
+        let tally = self.load.replace(next).map(Load::stop).unwrap_or_default();
+        self.summary.add("certificate", &tally, 0, "an order touches nothing that serves".to_owned());
+        Ok(())
+    }
+
+    /// Waits until the server has renewed the certificate by itself.
+    pub(super) fn renew_certificate(&mut self) -> Outcome {
+        let lifetime = self.https.lifetime;
+        say(&format!(
+            "the certificate is valid for {} s, and is renewed after two thirds of that",
+            lifetime.as_secs()
+        ));
+        let (start, old) = (Instant::now(), wait_for("the certificate", SOON, || self.https.served())?);
+        wait_for("a new certificate", lifetime, || self.https.served().filter(|new| *new != old))?;
+        println!("   the edge serves a new one after {} s", start.elapsed().as_secs());
+        self.show_certificates()?;
+        self.record("renewal", 0, "open connections go on, and new ones get the new certificate")
+    }
+
+    fn show_certificates(&self) -> Outcome {
+        println!("{}", indent(&self.platform.cli(&["certs"])?.executed()?.stdout));
+        Ok(())
+    }
+}

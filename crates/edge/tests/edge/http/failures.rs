@@ -1,0 +1,240 @@
+//! Apps and clients that fail or are slow, and edges that stop.
+
+use super::*;
+use std::{
+    sync::atomic::{AtomicU32, Ordering::SeqCst},
+    time::Duration,
+};
+use tokio::sync::Semaphore;
+use types::{ByteSize, DurationMs};
+
+const SHORT: DurationMs = DurationMs::from_ms(200);
+const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
+
+fn beside(first: &Backend, other: Backend) -> Backend {
+    Backend { env: first.env, ..other }
+}
+
+/// An app that answers each request when it gets a permit, and counts the requests that have come.
+async fn gated(number: u128) -> (Backend, Arc<Semaphore>, Arc<AtomicU32>) {
+    let (gate, count) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU32::new(0)));
+    let shared = (Arc::clone(&gate), Arc::clone(&count));
+    let backend = app(number, move |request| {
+        let (gate, count) = shared.clone();
+        async move {
+            count.fetch_add(1, SeqCst);
+            request.into_body().collect().await.ok();
+            gate.acquire().await.expect("open").forget();
+            Response::new(full("late"))
+        }
+    });
+    (backend.await, gate, count)
+}
+
+#[tokio::test]
+async fn a_request_that_no_instance_has_taken_goes_to_another() {
+    let good = mirror(1).await;
+    let gone = Backend::new(instance(2), good.env, loopback(free_port()));
+    // Closes with the request unread, which resets the connection.
+    let deaf = beside(&good, listen(3, |stream| async move { stream.readable().await }).await);
+    let site = Site::new(vec![route(HOST, &[&good, &gone]), route("b.shop.test", &[&good, &deaf])]).await;
+    for mut client in site.clients().await {
+        let mut of_posts = Vec::new();
+        for _ in 0..2 {
+            let posted = client.ask(Request::post("https://a.shop.test/"), full("data")).await;
+            assert!(posted.text.contains("body Ok(\"data\")"), "{posted:?}");
+            of_posts.push(client.ask(Request::post("https://b.shop.test/"), full("")).await.status);
+        }
+        of_posts.sort_unstable();
+        assert_eq!(of_posts, [200, 502], "a POST that was written is not repeated");
+        for _ in 0..2 {
+            assert_eq!(client.get("b.shop.test/").await.status, 200);
+        }
+        // The repeated request has taken a turn too.
+        client.get("b.shop.test/").await;
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_an_instance_has_read_reaches_no_other() {
+    let reader = listen(1, |mut stream| async move { read_head(&mut stream).await }).await;
+    let other = beside(&reader, mirror(2).await);
+    let site = Site::new(vec![route(HOST, &[&reader, &other])]).await;
+    let [mut client, _] = site.clients().await;
+    let answer =
+        client.ask(Request::get("https://a.shop.test/").header("accept", "text/html"), full("")).await;
+    let id = answer.headers["x-request-id"].to_str().expect("text");
+    assert!(answer.status == 502 && answer.text.contains(&format!("<code>{id}</code>")), "{answer:?}");
+    assert!(
+        !answer.text.contains("::1") && !answer.text.contains(&reader.instance.to_string()),
+        "{answer:?}"
+    );
+    assert_eq!(site.edge.of("backend_opened_total", other.instance), 0);
+}
+
+#[tokio::test]
+async fn an_app_that_closes_kept_connections_loses_no_safe_request() {
+    let app = listen(1, |mut stream| async move {
+        read_head(&mut stream).await?;
+        stream.write_all(OK).await?;
+        read_head(&mut stream).await
+    });
+    let site = Site::new(vec![route(HOST, &[&app.await])]).await;
+    let [mut client, _] = site.clients().await;
+    for _ in 0..5 {
+        assert_eq!(client.get("a.shop.test/").await.text, "ok");
+    }
+}
+
+#[tokio::test]
+async fn connections_to_an_app_are_kept_for_a_moment() {
+    let (opened, closed) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+    let counts = (Arc::clone(&opened), Arc::clone(&closed));
+    let app = listen(1, move |mut stream| {
+        let (opened, closed) = counts.clone();
+        async move {
+            opened.fetch_add(1, SeqCst);
+            while read_head(&mut stream).await.is_ok() && stream.write_all(OK).await.is_ok() {}
+            closed.fetch_add(1, SeqCst);
+        }
+    });
+    let site = Site::new(vec![route(HOST, &[&app.await])]).await;
+    let [mut client, _] = site.clients().await;
+    for _ in 0..50 {
+        assert_eq!(client.get("a.shop.test/").await.text, "ok");
+    }
+    assert!(opened.load(SeqCst) < 10, "{opened:?} connections for 50 requests");
+    until("the edge closes them", || closed.load(SeqCst) == opened.load(SeqCst)).await;
+}
+
+#[tokio::test]
+async fn a_response_that_is_cut_off_never_looks_complete() {
+    let app = listen(1, |mut stream| async move {
+        read_head(&mut stream).await?;
+        stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n").await
+    });
+    let site = Site::new(vec![route(HOST, &[&app.await])]).await;
+    for mut client in site.clients().await {
+        let request = Request::get("https://a.shop.test/").body(full("")).expect("a request");
+        if let Ok(response) = client.send(request).await {
+            soon(response.into_body().collect()).await.expect_err("incomplete");
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_limit_of_a_route_has_its_status() {
+    let (slow, gate, count) = gated(1).await;
+    let [mut limited, mut single] = [route(HOST, &[&slow]), route("b.shop.test", &[&slow])];
+    (limited.http.timeout, limited.http.max_body, single.http.max_connections) =
+        (SHORT, ByteSize::from_bytes(4), 1);
+    let mut impatient = route("c.shop.test", &[&slow]);
+    impatient.http.client_timeout = SHORT;
+    let site = Site::new(vec![limited, single, impatient, route("d.shop.test", &[])]).await;
+    let post = |host: &str| Request::post(format!("https://{host}/"));
+    for version in 0..2 {
+        let client = async || site.clients().await.into_iter().nth(version).expect("two clients");
+        assert_eq!(client().await.get("a.shop.test/").await.status, 504);
+        assert_eq!(client().await.ask(post(HOST), full("1234")).await.status, 504);
+        assert_eq!(client().await.ask(post(HOST), full("12345")).await.status, 413);
+        for (host, status) in [(HOST, 413), ("c.shop.test", 408)] {
+            let (sender, body) = streams::channel();
+            sender.send(hyper::body::Frame::data("12345".into())).await.expect("open");
+            assert_eq!(client().await.ask(post(host), body).await.status, status);
+        }
+        let unavailable = client().await.get("d.shop.test/").await;
+        assert_eq!((unavailable.status, unavailable.headers["retry-after"].as_bytes()), (503, &b"1"[..]));
+    }
+    let ([mut first, mut second], before) = (site.clients().await, count.load(SeqCst));
+    let waiting = tokio::spawn(async move { first.get("b.shop.test/").await });
+    until("the first request has come", || count.load(SeqCst) > before).await;
+    assert_eq!(second.get("b.shop.test/").await.status, 503);
+    gate.add_permits(100);
+    assert_eq!(waiting.await.expect("no panic").status, 200);
+    assert_eq!(second.get("b.shop.test/").await.status, 200);
+}
+
+#[tokio::test]
+async fn slow_and_idle_clients_are_disconnected() {
+    let routes = vec![route(HOST, &[&mirror(1).await])];
+    let site = Site::with(routes.clone(), |config| config.head_wait = Duration::from_secs(1)).await;
+    let request = "GET / HTTP/1.1\r\nHost: a.shop.test\r\n\r\n";
+    let trickle = async {
+        let mut stream = tls_connect(site.edge.tls(), HOST, Speech::default()).await.expect("a handshake");
+        stream.write_all(request.as_bytes()).await.expect("written");
+        read_head(&mut stream).await.expect("a response");
+        stream.write_all(b"GET /").await.expect("written");
+        // Each byte comes in time, but the head as a whole does not.
+        while stream.write_all(b"a").await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let (silent, ()) = tokio::join!(site.raw(""), soon(trickle));
+    assert_eq!(silent, "");
+
+    let site = Site::with(routes, |config| config.keepalive = SHORT.into()).await;
+    assert!(site.raw(request).await.starts_with("HTTP/1.1 200"));
+    let [_, mut client] = site.clients().await;
+    assert_eq!(client.get("a.shop.test/").await.status, 200);
+    until("the idle connections are closed", || site.edge.handle.open_connections() == 0).await;
+}
+
+#[tokio::test]
+async fn a_client_that_stops_reading_frees_its_instance() {
+    let endless = listen(1, |mut stream| async move {
+        read_head(&mut stream).await?;
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+        tokio::io::copy(&mut tokio::io::repeat(b'x'), &mut stream).await
+    });
+    let endless = endless.await;
+    let site =
+        Site::with(vec![route(HOST, &[&endless])], |config| config.send_wait = Duration::from_secs(1)).await;
+    for (nth, mut client) in (1..).zip(site.clients().await) {
+        let request = Request::get("https://a.shop.test/").body(full("")).expect("a request");
+        let _unread = client.send(request).await.expect("a response");
+        until("the request has ended", || site.edge.of("backend_closed_total", endless.instance) == nth)
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn an_instance_drains_when_its_requests_have_ended_and_clients_keep_their_connections() {
+    let (old, gate, count) = gated(1).await;
+    let new = beside(&old, mirror(2).await);
+    let site = Site::new(vec![route(HOST, &[&old])]).await;
+    let [mut first, mut second] = site.clients().await;
+    let waiting = tokio::spawn(async move { (first.get("a.shop.test/").await, first) });
+    until("the request has come", || count.load(SeqCst) == 1).await;
+    site.publish(site.plan(2, vec![route(HOST, &[&new])])).await;
+    assert_eq!(site.control.lease().expect("a lease").draining, [old.instance]);
+    assert!(second.get("a.shop.test/").await.text.starts_with("app 2"));
+    gate.add_permits(1);
+    let (answer, mut first) = waiting.await.expect("no panic");
+    assert_eq!(answer.text, "late");
+    until("it has drained", || site.control.lease().is_some_and(|lease| lease.draining.is_empty())).await;
+    assert!(first.get("a.shop.test/").await.text.starts_with("app 2"));
+}
+
+#[tokio::test]
+async fn an_edge_that_stops_lets_requests_end_and_sends_clients_away() {
+    let (slow, gate, count) = gated(1).await;
+    let site = Site::with(vec![route(HOST, &[&slow])], |config| config.drain_wait = 2 * PATIENCE).await;
+    let [mut idle, Client::Http2(watcher)] = site.clients().await else { panic!("the second is HTTP/2") };
+    gate.add_permits(1);
+    idle.get("a.shop.test/").await;
+    let [first, _] = site.clients().await;
+    let busy = [first, Client::Http2(watcher.clone())];
+    let busy = busy.map(|mut client| tokio::spawn(async move { client.get("a.shop.test/").await }));
+    until("the requests have come", || count.load(SeqCst) == 3).await;
+    site.edge.shutdown.cancel();
+    // Only the two busy connections stay. The second of grace for HTTP/1 was time enough for the GOAWAY.
+    until("idle connections are closed", || site.edge.handle.open_connections() == 2).await;
+    let request = Request::get("https://a.shop.test/").body(full("")).expect("a request");
+    Client::Http2(watcher).send(request).await.expect_err("the client was told to go away");
+    gate.add_permits(2);
+    let [first, second] = busy;
+    let (first, second) = (first.await.expect("no panic"), second.await.expect("no panic"));
+    assert_eq!((first.text.as_str(), second.text.as_str()), ("late", "late"));
+    assert_eq!(first.headers["connection"], "close");
+    soon(site.edge.task).await.expect("it ends without the drain's timeout");
+}
