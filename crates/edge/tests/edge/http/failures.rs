@@ -36,7 +36,7 @@ async fn a_request_that_no_instance_has_taken_goes_to_another() {
     let good = mirror(1).await;
     let gone = Backend::new(instance(2), good.env, loopback(free_port()));
     // Closes with the request unread, which resets the connection.
-    let deaf = beside(&good, listen(3, |stream| async move { stream.readable().await }).await);
+    let deaf = beside(&good, listen(3, |stream| async move { stream.peek(&mut [0]).await }).await);
     let site = Site::new(vec![route(HOST, &[&good, &gone]), route("b.shop.test", &[&good, &deaf])]).await;
     for mut client in site.clients().await {
         let mut of_posts = Vec::new();
