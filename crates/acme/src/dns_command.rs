@@ -90,3 +90,31 @@ async fn read_tail(stderr: &mut ChildStderr, tail: &mut Vec<u8>) {
         tail.drain(..tail.len().saturating_sub(limits::ACME_DNS_COMMAND_ERROR));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{fs, os::unix::fs::PermissionsExt};
+
+    #[tokio::test]
+    async fn a_command_that_hangs_is_killed_with_its_children() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("hang");
+        fs::write(&program, "#!/bin/sh\nseq 5000 >&2\nsleep 600 &\necho \"child $!\" >&2\nwait\n").unwrap();
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        let error = run(&program, Action::Present, "shop.example", "value", DurationMs::from_secs(3))
+            .await
+            .unwrap_err();
+        assert!(
+            error.message.contains("timed out after 3s") && error.message.len() < limits::ACME_ERROR,
+            "{error}"
+        );
+        let stat = format!("/proc/{}/stat", error.message.rsplit_once("child ").unwrap().1);
+        let ended = async {
+            while fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z")) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(Duration::from_secs(30), ended).await.expect("the child ends");
+    }
+}

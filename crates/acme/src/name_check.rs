@@ -212,3 +212,28 @@ impl ServerCertVerifier for Looker {
         default_provider().signature_verification_algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_is_evidence_only_where_nat_cannot_explain_it() {
+        let judged = |found: &[(&str, Found)], known: &str| {
+            let found: Vec<_> =
+                found.iter().map(|(address, found)| (address.parse().unwrap(), *found)).collect();
+            judge(&"shop.example".parse().unwrap(), &found, &[known.parse().unwrap()])
+        };
+        let (public, six) = ("93.184.215.14", "2606:2800::1");
+        assert!(judged(&[(public, Found::Silence)], "10.0.0.5").unwrap().unwrap().contains(public));
+        assert!(
+            judged(&[(public, Found::Silence)], "93.184.215.15").unwrap_err().contains("--public-address")
+        );
+        assert!(judged(&[(public, Found::Other)], "0.0.0.0").is_err());
+        // This server may lack IPv6. An AAAA record at which another server answers is stale.
+        assert!(
+            judged(&[(public, Found::Edge), (six, Found::Silence)], public).unwrap().unwrap().contains(six)
+        );
+        assert!(judged(&[(public, Found::Edge), (six, Found::Other)], public).unwrap_err().contains(six));
+    }
+}

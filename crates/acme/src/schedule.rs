@@ -232,3 +232,81 @@ impl Memory {
         self.outage = Some(Outage { failure, count, last_at: now, random });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::LETS_ENCRYPT;
+    use types::certificate::{Facts, Renewal};
+
+    const DAY: u64 = 86_400_000;
+    const NOW: Timestamp = Timestamp::from_ms(1000 * DAY);
+
+    /// A name with so many days left of ninety.
+    fn name(name: &str, days_left: Option<u64>) -> Wanted {
+        let name: HostPattern = name.parse().expect("valid");
+        let certificate = days_left.map(|days| Facts {
+            fingerprint: Digest::from_sha256([0; 32]),
+            names: vec![name.clone()],
+            issuer: String::new(),
+            not_before: Timestamp::from_ms((910 + days) * DAY),
+            not_after: Timestamp::from_ms((1000 + days) * DAY),
+            renewal_id: None,
+        });
+        Wanted { name, certificate, renewal: Renewal::default() }
+    }
+
+    fn plan(wanted: &[Wanted], ledger: &Ledger, memory: &Memory) -> (Vec<(String, Job)>, DurationMs) {
+        let (config, edges) = (Config::new(LETS_ENCRYPT), Edges { tls_port: Some(443), ..Edges::default() });
+        let plan = View { config: &config, wanted, edges: &edges, ledger, memory, now: NOW }.plan();
+        (plan.start.into_iter().map(|(one, job)| (one.name.to_string(), job)).collect(), plan.wake.since(NOW))
+    }
+
+    #[test]
+    fn the_soonest_ending_come_first_and_no_name_has_two_jobs() {
+        let wanted = [
+            ("a.org", Some(20)),
+            ("b.org", None),
+            ("c.org", Some(0)),
+            ("d.org", Some(31)),
+            ("e.org", Some(2)),
+        ];
+        let wanted = wanted.map(|(text, days)| name(text, days));
+        let memory = Memory { running: [(wanted[4].name.clone(), Job::Order)].into(), ..Memory::default() };
+        let (start, _) = plan(&wanted, &Ledger::default(), &memory);
+        assert_eq!(start, ["c.org", "b.org", "a.org"].map(|name| (name.to_owned(), Job::Order)));
+    }
+
+    #[test]
+    fn no_more_orders_start_than_the_limit_has_room_for() {
+        let wanted: Vec<_> = (0..20).map(|index| name(&format!("shop{index}.org"), None)).collect();
+        let after = |orders: usize| {
+            let mut ledger = Ledger::default();
+            (0..orders).for_each(|_| ledger.merge(&Limit::Orders.take(&ledger, NOW), NOW));
+            let (start, wait) = plan(&wanted, &ledger, &Memory::default());
+            (start.iter().filter(|(_, job)| *job == Job::Order).count(), wait.to_string())
+        };
+        assert_eq!([after(0).0, after(297).0], [limits::ACME_JOBS, 2]);
+        assert_eq!(after(299), (0, "36s".to_owned()));
+    }
+
+    #[test]
+    fn lets_encrypt_is_never_asked_for_a_reserved_name() {
+        for text in
+            ["shop.test", "*.shop.example", "localhost", "a.localhost", "a.invalid", "a.internal", "a.local"]
+        {
+            let (start, _) = plan(&[name(text, None)], &Ledger::default(), &Memory::default());
+            let is_refused = |failure: &Failure| failure.message.contains("not a public name");
+            assert!(matches!(&start[..], [(_, Job::Note(failure, _))] if is_refused(failure)), "{start:?}");
+        }
+    }
+
+    #[test]
+    fn names_count_for_their_registered_domain() {
+        for (text, domain) in
+            [("*.a.shop.org", "shop.org"), ("a.shop.co.uk", "shop.co.uk"), ("a.shop.de", "shop.de")]
+        {
+            assert_eq!(crate::rate::registered_domain(&name(text, None).name), domain);
+        }
+    }
+}
