@@ -165,7 +165,7 @@ impl<'a, H: Host> Attempt<'a, H> {
             }
             if !is_passing(&error)
                 || sent >= limits::ACME_SENDS
-                || began.elapsed() > limits::ACME_REQUEST.into()
+                || began.elapsed() > std::time::Duration::from(limits::ACME_REQUEST)
             {
                 return Err(error);
             }

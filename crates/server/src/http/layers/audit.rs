@@ -334,7 +334,7 @@ mod tests {
     use crate::http::{ApiError, confirmation::tests::World, operation_by_path};
     use axum::{http::header, response::IntoResponse};
 
-    /// A write that another member has to answer, when it is known here already: it is not let in yet.
+    /// A write that another member has to answer, when it is known here already: it is not authorized yet.
     fn watched(http: &Http, token: Option<&str>) -> Watched {
         let request = Request::builder().method("POST").uri(at::TOKENS.path());
         let request = match token {
@@ -346,7 +346,7 @@ mod tests {
         Watched { http: http.clone(), operation, attempt: Attempt::default(), parts: Some(parts) }
     }
 
-    /// What is counted of a call that fails before anybody is let in, as at a member that knows no leader.
+    /// What is counted for a call that fails before authentication, as on a member without a leader.
     fn of_failure(http: &Http, token: Option<&str>) -> Option<String> {
         let mut watched = watched(http, token);
         let parts = watched.parts.take().expect("its head");
