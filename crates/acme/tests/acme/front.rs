@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, header, service::service_fn};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
-use rcgen::{CertificateParams, KeyPair, SubjectPublicKeyInfo};
+use rcgen::{CertificateParams, KeyPair, PublicKeyData};
 use rustls::{
     ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -120,7 +120,7 @@ impl Front {
             }),
             world,
             client: reqwest::Client::builder()
-                .no_proxy()
+                .no_proxy().http1_only()
                 .tls_danger_accept_invalid_certs(true)
                 .build()
                 .expect("a client"),
@@ -245,8 +245,20 @@ impl Front {
         params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(at.as_ms());
         params.not_after = params.not_before + Duration::from(self.state().lifetime);
         params.use_authority_key_identifier_extension = true;
-        let key = SubjectPublicKeyInfo::from_der(leaf.public_key().raw).expect("a key");
+        let key = PublicKey(&leaf.public_key().subject_public_key.data);
         params.signed_by(&key, &self.signer).expect("signed").pem()
+    }
+}
+
+struct PublicKey<'a>(&'a [u8]);
+
+impl PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+        &rcgen::PKCS_ECDSA_P256_SHA256
     }
 }
 
