@@ -191,14 +191,16 @@ impl<H: Host> Shared<H> {
         };
         let (window, now) = (window.await, self.host.now());
         let retry_after = match &window {
-            Ok(window) => window.as_ref().and_then(|window| window.retry_after),
+            Ok(Some(window)) => window.retry_after,
+            Ok(None) => {
+                self.memory.lock().suggestions_from = now.plus(limits::ACME_SUGGESTION[2]);
+                None
+            }
             Err(error) if error.cause == Cause::Refused => None,
             Err(error) => {
                 // Orders go on: they do not depend on this part of the CA.
-                let wait = error
-                    .retry_after
-                    .unwrap_or_default()
-                    .clamp(limits::ACME_RECHECK_MAX, limits::ACME_RETRY_MAX);
+                let wait =
+                    error.retry_after.unwrap_or_default().clamp(limits::ACME_REST, limits::ACME_RETRY_MAX);
                 self.memory.lock().suggestions_from = now.plus(wait);
                 Some(wait)
             }

@@ -81,12 +81,15 @@ impl<'a> View<'a> {
         };
         let outage_end = self.outage_end();
         let (mut orders, mut others) = (Vec::new(), Vec::new());
+        // One at a time: these are never urgent, and one answer may show that the others are needless.
+        let mut is_asking = self.memory.running.values().any(|job| *job == Job::Suggestion);
         for wanted in self.wanted.iter().filter(|wanted| !self.memory.running.contains_key(&wanted.name)) {
             if !has_come(self.memory.resting.get(&wanted.name).copied().unwrap_or_default()) {
                 continue;
             }
             if !has_come(self.due(wanted)) {
-                if has_come(self.suggestion_due(wanted).max(outage_end)) {
+                if has_come(self.suggestion_due(wanted).max(outage_end)) && !is_asking {
+                    is_asking = true;
                     others.push((wanted, Job::Suggestion));
                 }
             } else if let Some((failure, until)) = self.obstacle(wanted, outage_end) {

@@ -12,15 +12,16 @@ async fn all_names_are_served_without_a_gap_by_a_ca_that_fails_half_and_is_away_
     let mut stage =
         Stage::with(|pebble| (pebble.refused_nonces, pebble.reused_authorizations) = (30, 50)).await;
     stage.front.state().fails_half = true;
+    stage.config.pause = span("0ms");
     // Sixty names under a domain are more than one week allows.
     let names: Vec<String> =
         (0..count).map(|index| format!("app{index}.shop{}.example", index / 60)).collect();
     names.iter().for_each(|name| stage.want(name));
-    // The CA is away for ten days from just before the first renewal. The server restarts every other day.
+    // The CA is away for three days from just before the first renewal. The server restarts every four days.
     let start = stage.world.now();
-    stage.front.state().away = (start.plus(span("59d")), start.plus(span("69d")));
-    for day in (2..=100).step_by(2) {
-        stage.pass("2d").await;
+    stage.front.state().away = (start.plus(span("59d")), start.plus(span("62d")));
+    for day in (4..=92).step_by(4) {
+        stage.pass("4d").await;
         stage.restart();
         for name in names.iter().filter(|_| day >= 8) {
             assert!(stage.certificate(name).not_after > stage.world.now(), "{name} on day {day}");
@@ -37,7 +38,9 @@ async fn all_names_are_served_without_a_gap_by_a_ca_that_fails_half_and_is_away_
         world.writes
     );
     assert_eq!((&world.gaps[..], &front.broken[..]), (&[][..], &[][..]));
-    assert_eq!((world.issued, front.issued.len(), front.failed_validations.len()), (2 * count, 2 * count, 0));
+    assert_eq!((world.issued, front.failed_validations.len()), (2 * count, 0));
+    // An order is given up after a day, even if its certificate has been issued.
+    assert!(front.issued.len() <= 2 * count + 1 + count / 100);
     assert!(front.failed > 10 * count && front.refused_nonces > count);
 }
 

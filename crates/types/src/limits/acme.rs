@@ -34,7 +34,8 @@ pub const ACME_RETRY_MAX: DurationMs = DurationMs::from_secs(24 * 3600);
 pub const ACME_RECHECK_MAX: DurationMs = DurationMs::from_secs(15 * 60);
 /// The longest `Retry-After` that is obeyed for one name.
 pub const ACME_RETRY_AFTER_MAX: DurationMs = DurationMs::from_secs(8 * 24 * 3600);
-/// The least time between two certificates for a name, unless a user asks or they are short-lived.
+/// The least time between two certificates for a name, unless a user asks or they are short-lived. Also the pause after
+/// the CA has failed to give renewal information.
 pub const ACME_REST: DurationMs = DurationMs::from_secs(3600);
 /// Between two requests for a certificate's renewal information: the least, the default, and the most (RFC 9773, 4.3).
 pub const ACME_SUGGESTION: [DurationMs; 3] =
