@@ -86,7 +86,7 @@ fn the_page_about_a_failing_certificate() {
     site.platform.start_edge().expect("an edge");
     site.declare();
     for line in ["certs", "routes", "status", "apply --yes --no-wait", "doctor"] {
-        site.says(line, "certs upload");
+        site.says(line, "is not a public name");
     }
 
     let mut untrusted = site.pebble.flags();

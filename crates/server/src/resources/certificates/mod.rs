@@ -29,7 +29,9 @@ use std::{
     sync::Arc,
 };
 use types::{
-    Digest, HostPattern, OrgId, Timestamp, limits,
+    Digest, HostPattern, OrgId, Timestamp,
+    certificate::Cause,
+    limits,
     plan::{CertifiedKey, NodeRole},
 };
 
@@ -49,6 +51,9 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
             Some(renewal) => renewal.failure().map(|failure| failure.message.clone()),
             None => state.needs_acme(org, name).then(|| ACME_OFF.to_owned()),
         };
+        // Wrong settings are not tried again until they change.
+        let is_planned =
+            |it: &&acme::Wanted| it.renewal.failure().is_none_or(|failure| failure.cause != Cause::Setup);
         let row = CertificateRow {
             name: name.clone(),
             state: match chosen {
@@ -58,7 +63,10 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
             certificate: chosen.map(details),
             last_try: renewal.and_then(|renewal| Some(renewal.last_try.as_ref()?.at)),
             error,
-            next_try: wanted.as_ref().map(|it| it.renewal.due(it.certificate.as_ref()).max(now)),
+            next_try: wanted
+                .as_ref()
+                .filter(is_planned)
+                .map(|it| it.renewal.due(it.certificate.as_ref()).max(now)),
         };
         (name.to_string(), row)
     })))
