@@ -8,12 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const PAGES: [&str; 13] = [
+pub const PAGES: [&str; 14] = [
     "/",
     "/apps",
     "/config",
     "/changes",
     "/routes",
+    "/certificates",
     "/nodes",
     "/cluster",
     "/events",

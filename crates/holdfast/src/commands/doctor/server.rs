@@ -58,7 +58,7 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
     findings.extend(permitted("views", client.rows(routes::VIEWS, &[]).await, |rows| views(&rows)));
     match client.rows(routes::ROUTES, &[&context.org]).await {
         // The org does not exist yet.
-        Err(error) if error.code() == Some(Code::NotFound) => {}
+        Err(error) if error.code() == Some(Code::NotFound) => return findings,
         rows => findings.extend(permitted("routes", rows, |rows| app_routes(&rows))),
     }
     let rows = client.rows(routes::CERTIFICATES, &[&context.org]).await;
@@ -199,9 +199,10 @@ fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {
 fn app_routes(rows: &[RouteRow]) -> Vec<Finding> {
     // All HTTP routes have the same problem if an edge has one.
     let closed: BTreeSet<&String> = rows.iter().filter_map(|row| row.why.as_ref()).collect();
-    let closed = closed
-        .into_iter()
-        .map(|why| Finding::attention("routes", why, "ss -ltnp, or the edge's log, on that node"));
+    // What names no node is about a certificate, and is reported with those.
+    let closed = closed.into_iter().filter(|why| why.starts_with("port ") || why.contains(" node "));
+    let next = "ss -ltnp, or the edge's log, on that node";
+    let closed = closed.map(|why| Finding::attention("routes", why, next));
     let covering = rows.iter().filter_map(|row| {
         let what = format!("{} of {}/{}: {}", row.label(), row.app, row.env, row.warning.as_ref()?);
         let next = "holdfast apply, with mode = \"http\" on this route or a certificate for its host alone";
