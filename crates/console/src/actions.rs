@@ -250,7 +250,7 @@ pub(crate) mod tests {
         let all: Vec<_> = pages::ACTIONS.iter().flat_map(|(_, actions)| *actions).collect();
         let keys: BTreeSet<_> = all.iter().map(|action| action.key).collect();
         assert_eq!(keys.len(), all.len());
-        let named = ["app", "env", "node", "name", "namespace", "channel"].map(|name| (name, "x"));
+        let named = ["app", "env", "node", "name", "namespace", "channel", "host"].map(|name| (name, "x"));
         for action in all {
             let verb = action.title.split(' ').next().expect("a verb");
             let deletes = action.is_guarded() && ["Delete", "Disable", "Remove"].contains(&verb);

@@ -23,7 +23,7 @@ const KEYS: [&str; 9] = [
 ];
 
 /// Texts that start like this are secrets in every field.
-const WORDS: [&str; 5] = ["hf_", "act_", "off_", "rec_", "-----BEGIN"];
+const WORDS: [&str; 4] = ["hf_", "act_", "off_", "rec_"];
 
 /// A request as recorded, and the texts that were removed from it. `whole`: the complete body was read.
 pub(crate) fn request(
@@ -116,6 +116,7 @@ fn is_secret_key(key: &str) -> bool {
 fn is_secret_text(text: &str) -> bool {
     let mut words = text.split(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | '=' | ';'));
     words.any(|word| WORDS.iter().any(|start| word.len() > start.len() && word.starts_with(start)))
+        || text.contains("-----BEGIN")
         || text.contains("Bearer ")
         || has_userinfo(text)
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     secrets::{KEYS, key_file},
+    web::Visitor,
     world::*,
 };
 use api::{
@@ -153,6 +154,11 @@ async fn deleting_says_what_stops_and_is_bound_to_the_certificate_that_was_shown
     let dir = tempfile::tempdir().expect("a folder");
     let world = routed(dir.path()).await;
     upload(&world, "main", &certificate(SHOP, 2027)).await.expect("uploaded");
+    let visitor = Visitor::new(&world, OWNER).await;
+    assert!(visitor.page("/certificates").await.contains("(uploaded)"));
+    let (_, asked) =
+        visitor.send("/certificates", "delete-certificate", &[("host", SHOP), ("reason", "")]).await;
+    assert!(asked.contains("edges stop serving it for shop.example"), "{asked}");
     let (owner, nothing) = (world.owner(), serde_json::json!({}));
     let path = routes::CERTIFICATE_DELETE.filled(&["main", SHOP]);
     for is_replaced in [true, false] {
