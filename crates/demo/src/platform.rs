@@ -227,6 +227,9 @@ impl Platform {
             .arg(self.data(Role::Server))
             .args(&self.server_flags)
             .env("HOLDFAST_KILL_AT", self.stops_at());
+        if !self.server_flags.iter().any(|flag| flag.starts_with("--acme-directory")) {
+            command.args(["--acme-directory", "off"]);
+        }
         let mut process = Process::start(&self.dir, "server", &mut command)?;
         let address = format!("127.0.0.1:{}", self.api);
         process.wait_until("its readiness", START, || {
