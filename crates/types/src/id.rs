@@ -1,8 +1,8 @@
-//! Ids: 128 bits, a 48-bit millisecond time first, so that they sort by birth.
+//! Ids: 128 bits, a 48-bit millisecond time first, so that they sort by creation time.
 //!
-//! Text form is `prefix_` and 26 letters of Crockford base 32 (the ULID form); in binary formats
-//! an id is 16 bytes. Ids are made by [`AppId::from_parts`] from a time and randomness that the
-//! caller brings: this crate has no clock and no dice.
+//! Text form is `prefix_` and 26 letters of Crockford base 32 (the ULID form); in binary formats an id is 16 bytes. Ids
+//! are made by [`AppId::from_parts`] from a time and randomness that the caller provides: this crate has no clock and
+//! no random generator.
 
 use crate::{ParseError, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -36,7 +36,7 @@ macro_rules! id {
         pub struct $name(u128);
 
         impl $name {
-            /// An id born at `time`, told apart from its peers by the low 80 bits of `random`.
+            /// An id created at `time`, made unique by the low 80 bits of `random`.
             pub const fn from_parts(time: Timestamp, random: u128) -> Self {
                 Self((time.as_ms() as u128 & 0xFFFF_FFFF_FFFF) << 80 | random & ((1 << 80) - 1))
             }
@@ -51,7 +51,7 @@ macro_rules! id {
                 self.0
             }
 
-            /// When the id was made, by the clock of its maker.
+            /// The creation time, by the creator's clock.
             pub const fn time(self) -> Timestamp {
                 Timestamp::from_ms((self.0 >> 80) as u64)
             }
@@ -100,21 +100,21 @@ macro_rules! id {
 
 id!(/** An organisation: the owner of apps. */ OrgId, "org_");
 id!(/** An app. */ AppId, "app_");
-id!(/** An environment of an app: the wall for secrets, configuration and routes. */ EnvId, "env_");
+id!(/** An environment of an app: the boundary of secrets, configuration and routes. */ EnvId, "env_");
 id!(/** A release: one canonical manifest with a pinned image. */ ReleaseId, "rel_");
 id!(/** One attempt to bring an environment to a release. */ DeployId, "dep_");
 id!(/** One isolated copy of a process. */ InstanceId, "ins_");
 id!(/** A route from a listener to a process. */ RouteId, "rte_");
 id!(/** A machine that runs an agent, an edge or both. */ NodeId, "nod_");
 id!(/** A bearer token; never the secret itself. */ TokenId, "tok_");
-id!(/** Somebody who may log in: a member of an org. */ PersonId, "per_");
+id!(/** A user of an org. */ PersonId, "per_");
 id!(/** A namespace of configuration. */ NamespaceId, "ns_");
 id!(/** A change of configuration that is reviewed before it is published. */ ChangeId, "chg_");
-id!(/** Somebody else's server that hears what happens to configuration. */ WebhookId, "whk_");
+id!(/** A webhook: an external receiver of configuration events. */ WebhookId, "whk_");
 id!(/** What ties log lines of one piece of work together; has no meaning in the domain. */ Correlation, "cor_");
 
 id!(
-    /** A request: made fresh for each intent by whoever intends, and the key to its one outcome.
+    /** A request: created by the client for each write, and the key to its outcome.
 
     Text form is a bare ULID. A UUIDv7 is taken too: both begin with 48 bits of milliseconds. */
     RawRequestId, ""
@@ -125,7 +125,7 @@ id!(
 pub struct RequestId(RawRequestId);
 
 impl RequestId {
-    /// A request id born at `time`; see [`AppId::from_parts`].
+    /// A request id created at `time`; see [`AppId::from_parts`].
     pub const fn from_parts(time: Timestamp, random: u128) -> Self {
         Self(RawRequestId::from_parts(time, random))
     }
@@ -158,7 +158,7 @@ impl fmt::Debug for RequestId {
 impl FromStr for RequestId {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        // Only a UUID is so long.
+        // Only a UUID has this length.
         let found = match text.len() == UUID {
             true => uuid_of_version_7(text),
             false => text.parse().ok().map(Self),
@@ -199,7 +199,7 @@ impl<'de> Deserialize<'de> for RequestId {
 }
 
 impl From<u64> for NodeId {
-    /// The node of this number: for suites of tests that count their nodes.
+    /// The node with this number, for tests.
     fn from(number: u64) -> Self {
         Self::from_u128(u128::from(number))
     }

@@ -16,7 +16,7 @@ use types::{
     manifest::{
         self, DeployPolicy, Image, Manifest, Port, Process, ProxyProtocol, RouteMode, SCHEMA, Strategy,
     },
-    plan::{Capacity, Change, Desired, NodeRole, PinnedImage, Reason, RouteMatch, Transition},
+    plan::{Capacity, Change, Desired, NodeRole, PinnedImage, Reason, Transition},
 };
 
 pub fn name(text: &str) -> Name {
@@ -358,7 +358,7 @@ impl World {
             let found = backends.map(|route| route.backends.iter().any(|backend| backend.instance == id));
             route.is_none() || found.unwrap_or(false)
         };
-        // Edges that are silent all together serve what is ready, as far as anybody can tell.
+        // If all edges are silent, they are assumed to serve the ready instances.
         let knows = |generation: Generation| {
             dark || state.nodes.iter().all(|(id, node)| {
                 let seen = self.observed.nodes.get(id).and_then(|seen| seen.edge.as_ref());
@@ -409,11 +409,10 @@ impl World {
             for backend in route.backends {
                 let instance = &self.state.instances[&backend.instance];
                 let own = &self.state.releases[&instance.release].manifest;
-                let RouteMatch::Tls { host } = &route.matches else { panic!("only names here") };
                 let declared = own
                     .routes
                     .iter()
-                    .find(|own| own.host.as_ref() == Some(host) && own.process == instance.process);
+                    .find(|own| own.host == route.matches.host() && own.process == instance.process);
                 let Some(declared) = declared else { continue };
                 let ports = &own.processes[&instance.process].ports;
                 let port = ports.iter().find(|port| port.name == declared.port).expect("a sound manifest");
@@ -471,7 +470,7 @@ impl World {
     /// A drain leaves what is wanted, or what there was if that is less.
     fn check_stays_up(&self, before: &State, id: InstanceId) {
         let instance = &before.instances[&id];
-        // Somebody confirmed that it has to go.
+        // Its removal was confirmed.
         if before.is_evicted(instance) {
             return;
         }

@@ -25,8 +25,8 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
 use types::{
-    EnvId, Generation, InstanceId, RouteId, Timestamp,
-    plan::{Backend, EdgePlan, EdgeRoute, Lease, RouteMatch},
+    Digest, EnvId, Generation, InstanceId, RouteId, Timestamp,
+    plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
 };
 
 /// The timeout of all conditions; reached only if a test fails.
@@ -48,6 +48,8 @@ pub struct Control {
     pub leases: Mutex<Vec<Lease>>,
     /// The response to leases.
     pub reserved: Mutex<Option<BTreeSet<u16>>>,
+    /// The certificates that it sends if it is asked for them.
+    pub certificates: Mutex<Vec<CertifiedKey>>,
     pub up: AtomicBool,
     pub streams: AtomicU64,
 }
@@ -58,6 +60,7 @@ impl Control {
             plan: watch::Sender::new(None),
             leases: Mutex::default(),
             reserved: Mutex::default(),
+            certificates: Mutex::default(),
             up: AtomicBool::new(true),
             streams: AtomicU64::new(0),
         })
@@ -139,6 +142,17 @@ impl ControlLink for ToControl {
             })
         }
         .boxed()
+    }
+
+    fn certificates(
+        &self,
+        fingerprints: Vec<Digest>,
+    ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
+        let all = self.0.certificates.lock().expect("not poisoned");
+        let found =
+            all.iter().filter(|certified| fingerprints.contains(&certified.fingerprint)).cloned().collect();
+        let is_up = self.0.up.load(SeqCst);
+        async move { if is_up { Ok(found) } else { Err(unreachable("the control plane is away")) } }.boxed()
     }
 }
 

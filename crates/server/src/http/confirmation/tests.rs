@@ -1,4 +1,4 @@
-//! The guard behind a real listener: one act, the house's own gate and rim, the real client.
+//! Confirmations behind a real listener: one act, the production layers, the real client.
 
 use super::*;
 use crate::{
@@ -45,7 +45,7 @@ struct Target {
     denied: Option<&'static str>,
     /// How often an act of [`RUN`] has run.
     ran: u64,
-    /// How many handlers of it nobody waits for any more, or that have answered.
+    /// How many of its handlers have responded or lost their caller.
     left: u64,
 }
 
@@ -299,7 +299,7 @@ async fn whoever_is_turned_away_again_and_again_does_not_fill_the_journal() {
         world.confirm("robot", "no such token", &body()).await.expect_err("no scope");
     }
     assert_eq!(world.journal().len() as u64, limits::FLOOD_LINES);
-    // Of somebody else it is still told.
+    // An attempt by another user is still recorded.
     world.confirm("ann", "no such token", &body()).await.expect_err("no token");
     assert_eq!(world.journal().len() as u64, limits::FLOOD_LINES + 1);
 }
@@ -485,7 +485,7 @@ async fn a_journal_that_takes_nothing_refuses_every_guarded_act() {
     let refused = world.confirm("ann", &token, &body()).await.expect_err("not written down");
     assert_eq!((refused.code, refused.outcome), (Code::Unavailable, api::Outcome::NotExecuted));
     assert!(refused.detail.contains("written down"), "{}", refused.detail);
-    // It was not done and its token is gone; the next one is written down where the lost one stood.
+    // It was not executed and its token is gone; the next one is recorded in place of the lost line.
     world.confirm("ann", &token, &body()).await.expect_err("used up");
     let token = world.explain("ann", &body()).await.token;
     world.confirm("ann", &token, &body()).await.expect("the disk does what it is asked again");
@@ -540,13 +540,13 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     panic!("{what}");
 }
 
-/// From the moment its token is used up, an act is the server's to finish: also if whoever confirmed it hangs up
-/// while the confirmation is still on its way to the disk.
+/// Once its token is consumed, the server finishes an act, even if the caller disconnects before the confirmation is
+/// durable.
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_hangs_up_while_the_confirmation_becomes_durable_stops_nothing() {
     let world = World::start().await;
     let token = world.client("ann").explain_act(RUN, world.id(), &body()).await.expect("explained").token;
-    // The disk stands still until it is let go.
+    // The disk blocks until it is released.
     let (disk, (let_go, held)) = (world.disk.clone(), std::sync::mpsc::sync_channel::<()>(1));
     let (stands, still) = tokio::sync::oneshot::channel();
     let holder = std::thread::spawn(move || {
