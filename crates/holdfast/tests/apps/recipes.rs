@@ -27,7 +27,7 @@ if [ ! -s "$PGDATA/PG_VERSION" ]; then
 fi
 [ "$1" = postgres ] && shift
 if [ -n "$TLS_NAME" ]; then
-    $as openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$TLS_NAME" \
+    $as openssl req -config /dev/null -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$TLS_NAME" \
         -keyout "$PGDATA/server.key" -out "$PGDATA/server.crt"
     set -- -c ssl=on -c cluster_name="$TLS_NAME" "$@"
 fi

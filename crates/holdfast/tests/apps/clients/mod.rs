@@ -86,7 +86,7 @@ impl Shop {
             [processes.web]
             memory = "256Mi"
             env.NAME = "{name}"
-            health = {{ type = "http", port = "http", timeout = "10s", grace = "60s" }}
+            health = {{ type = "http", port = "http", path = "/", timeout = "10s", grace = "60s" }}
             ports = [
                 {{ name = "http", port = 8080 }},
                 {{ name = "https", port = 8443 }},
