@@ -1,19 +1,23 @@
 //! Bodies on their way through the edge: passed on frame by frame, with the limits of their route.
 
-use super::{exchange::Exchange, pages::Refusal, pool::Borrowed, send_timeout};
+use super::{client::Client, exchange::Exchange, pages::Refusal, pool::Borrowed, send_timeout};
 use bytes::Bytes;
 use hyper::{
     Version,
     body::{Body, Frame, Incoming, SizeHint},
+    header::EXPECT,
+    http::request::Parts,
 };
 use parking_lot::Mutex;
 use std::{
+    future::poll_fn,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use types::limits;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
 
@@ -34,7 +38,10 @@ pub struct Upload(Option<Box<Uploading>>);
 
 struct Uploading {
     body: Incoming,
+    client: Arc<Client>,
     version: Version,
+    /// Whether the client is sending it: it has not ended, and the client does not wait for `100 Continue`.
+    is_coming: bool,
     /// The bytes that its route still allows.
     room: u64,
     progress: Arc<Mutex<Progress>>,
@@ -42,16 +49,41 @@ struct Uploading {
 
 impl Upload {
     /// A body of at most `limit` bytes.
-    pub fn new(body: Incoming, version: Version, limit: u64) -> Self {
+    pub fn new(body: Incoming, head: &Parts, client: &Arc<Client>, limit: u64) -> Self {
         Self((!body.is_end_stream()).then(|| {
             let progress = Progress { since: Instant::now(), waits_for_client: false, failure: None };
-            Box::new(Uploading { body, version, room: limit, progress: Arc::new(Mutex::new(progress)) })
+            let (client, version, progress) =
+                (Arc::clone(client), head.version, Arc::new(Mutex::new(progress)));
+            let is_coming = version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
+            Box::new(Uploading { body, client, version, is_coming, room: limit, progress })
         }))
     }
 
     /// Its progress; `None` if it is empty.
     pub fn progress(&self) -> Option<Arc<Mutex<Progress>>> {
         self.0.as_ref().map(|upload| Arc::clone(&upload.progress))
+    }
+}
+
+impl Drop for Upload {
+    /// Discards the rest of a body that was refused, or answered early. Closing instead would reset the connection or
+    /// stream, and many clients then report that and not the response (RFC 9112, 9.6).
+    fn drop(&mut self) {
+        let Some(mut upload) =
+            self.0.take().filter(|upload| upload.is_coming && !upload.body.is_end_stream())
+        else {
+            return;
+        };
+        // There is none while the process ends.
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let request = upload.client.begin_request();
+        runtime.spawn(timeout(limits::HTTP_LINGER.into(), async move {
+            let (_request, mut body) = (request, Pin::new(&mut upload.body));
+            let pause = limits::HTTP_LINGER_PAUSE.into();
+            while let Ok(Some(Ok(_))) =
+                timeout(pause, poll_fn(|context| body.as_mut().poll_frame(context))).await
+            {}
+        }));
     }
 }
 
@@ -79,6 +111,7 @@ impl Body for Upload {
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let Some(upload) = &mut self.0 else { return Poll::Ready(None) };
         let polled = upload.poll(context);
+        upload.is_coming = !matches!(polled, Poll::Ready(None | Some(Err(Refusal::Malformed(_)))));
         let mut progress = upload.progress.lock();
         if polled.is_ready() || !progress.waits_for_client {
             progress.since = Instant::now();

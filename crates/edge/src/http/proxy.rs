@@ -158,11 +158,11 @@ async fn forward(
     let (options, is_tls) = (exchange.options, exchange.request.client.server_name.is_some());
     let upgrade =
         head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
+    let body = Upload::new(body, &head, &exchange.request.client, options.max_body.bytes());
     headers::prepare_request(&mut head.headers, origin, &exchange.id);
     if let Some((_, protocol)) = &upgrade {
         headers::set_upgrade(&mut head.headers, protocol.clone());
     }
-    let body = Upload::new(body, head.version, options.max_body.bytes());
     let upload = body.progress();
     let sent = match body.size_hint().lower() > options.max_body.bytes() {
         true => Err(Refusal::TooLarge),

@@ -19,6 +19,10 @@ pub const HTTP_HEAD_WAIT: DurationMs = DurationMs::from_secs(10);
 pub const HTTP_KEEPALIVE: DurationMs = DurationMs::from_secs(75);
 /// How long a client may accept no byte of a response (`send_timeout`: 60 s).
 pub const HTTP_SEND_WAIT: DurationMs = DurationMs::from_secs(60);
+/// How long an edge reads and discards the rest of a request that is already answered (`lingering_time`: 30 s).
+pub const HTTP_LINGER: DurationMs = DurationMs::from_secs(30);
+/// How long the client may pause meanwhile (`lingering_timeout`: 5 s).
+pub const HTTP_LINGER_PAUSE: DurationMs = DurationMs::from_secs(2);
 /// The largest head of a request or response, in bytes.
 pub const HTTP_HEAD: usize = 64 << 10;
 /// Requests in progress on one HTTP/2 connection (`http2_max_concurrent_streams`: 128).

@@ -238,3 +238,17 @@ async fn an_edge_that_stops_lets_requests_end_and_sends_clients_away() {
     assert_eq!(first.headers["connection"], "close");
     soon(site.edge.task).await.expect("it ends without the drain's timeout");
 }
+
+#[tokio::test]
+async fn a_client_that_reads_only_after_its_upload_gets_the_refusal() {
+    let mut limited = route(HOST, &[&mirror(1).await]);
+    limited.http.max_body = ByteSize::from_mib(1);
+    let site = Site::new(vec![limited]).await;
+    // More than the kernel buffers.
+    let length = 32 << 20;
+    let head = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {length}\r\n");
+    let answer = site.raw(&format!("{head}Connection: close\r\n\r\n{}", "x".repeat(length))).await;
+    assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
+    let answer = site.raw(&format!("{head}Expect: 100-continue\r\n\r\n")).await;
+    assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
+}

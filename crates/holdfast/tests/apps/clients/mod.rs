@@ -15,10 +15,10 @@ const HTTP: &str = r#"
     { host = "HOST", process = "web", port = "http", http = { access_log = true } },
     { host = "HOST", path = "/socket", process = "web", port = "socket" },
     { host = "HOST", path = "/shop.Shop", process = "web", port = "rpc" },"#;
-const PASSTHROUGH: &str = r#"{ host = "HOST", process = "web", port = "https" }"#;
+const PASSTHROUGH: &str = r#"{ host = "HOST", process = "web", port = "http" }"#;
 /// Routes to ports that speak something else.
 const WRONG: &str = r#"
-    { host = "a.HOST", process = "web", port = "https", mode = "http" },
+    { host = "a.HOST", process = "web", port = "other", mode = "http" },
     { host = "b.HOST", process = "web", port = "rpc", mode = "tls" },"#;
 
 struct Shop {
@@ -76,6 +76,8 @@ impl Shop {
 
     /// Deploys an app that calls itself `name`.
     fn deploy(&self, app: &str, name: &str, routes: &str) -> Outcome {
+        let (scheme, port, other) =
+            if routes == PASSTHROUGH { ("https", 8443, 8080) } else { ("http", 8080, 8443) };
         let routes = routes.replace("HOST", &format!("{app}.shop.test"));
         let manifest = format!(
             r#"schema = 1
@@ -86,10 +88,10 @@ impl Shop {
             [processes.web]
             memory = "256Mi"
             env.NAME = "{name}"
-            health = {{ type = "http", port = "http", path = "/", timeout = "10s", grace = "60s" }}
+            health = {{ type = "http", port = "http", scheme = "{scheme}", path = "/", timeout = "10s", grace = "60s" }}
             ports = [
-                {{ name = "http", port = 8080 }},
-                {{ name = "https", port = 8443 }},
+                {{ name = "http", port = {port} }},
+                {{ name = "other", port = {other} }},
                 {{ name = "socket", port = 8081, protocol = "http" }},
                 {{ name = "rpc", port = 50051, protocol = "grpc" }},
             ]"#,
