@@ -12,7 +12,7 @@ use types::{
     manifest::{self, EnvLabel, HttpVersion, Manifest, Process, ProxyProtocol, RouteMode},
     plan::{
         Backend, Defaults, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, PinnedImage,
-        RoutedPort,
+        RouteMatch, RoutedPort,
     },
 };
 
@@ -234,13 +234,23 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
     EdgePlan { cluster, epoch, generation, adoption: state.adoption(), ..EdgePlan::default() }
 }
 
+/// Whether a new HTTP route would take requests from one that serves them now: from a shorter path, or a wildcard. Edges
+/// get it with its first backend. A route that has served stays without backends: its requests are not another app's.
+fn would_shadow(state: &State, route: &Route) -> bool {
+    let RouteMatch::Http { host, path } = &route.matches else { return false };
+    let serving = state.envs.get(&route.env).and_then(|env| state.release_of(env.serving));
+    let is_wider = |other: &RouteMatch| matches!(other, RouteMatch::Http { host: wide, path: prefix } if wide.covers(host.as_str()) && prefix.matches(path.as_str()));
+    serving.is_none_or(|release| declared(release, &route.process, route).is_none())
+        && state.route_keys.keys().any(|other| *other != route.matches && is_wider(other))
+}
+
 /// What every edge is to route, by the log of this identity.
 pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
     let mut routes = BTreeMap::new();
     for (id, route) in &state.routes {
         // Instances are many and releases few: each is asked once.
         let mut known = BTreeMap::new();
-        let backends = state
+        let backends: Vec<Backend> = state
             .instances_of(route.env)
             .filter(|(_, instance)| {
                 instance.state == InstanceState::Ready && instance.process == route.process
@@ -262,6 +272,9 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
                 })
             })
             .collect();
+        if backends.is_empty() && would_shadow(state, route) {
+            continue;
+        }
         let matches = route.matches.clone();
         routes.insert(
             *id,

@@ -160,6 +160,7 @@ impl State {
     pub fn is_reshaped_from(&self, before: &Self) -> bool {
         let (config, old) = (&self.config, &before.config);
         !(self.envs.ptr_eq(&before.envs)
+            && self.edge_generation == before.edge_generation
             && self.nodes.ptr_eq(&before.nodes)
             && self.members.ptr_eq(&before.members)
             && self.webhooks.all.ptr_eq(&before.webhooks.all)

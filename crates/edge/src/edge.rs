@@ -11,6 +11,7 @@ use crate::{
     plan_follower::{self, Follower},
     plan_store::{self, PlanStore},
     ports::Ports,
+    signal::{RaiseOnDrop, Signal},
 };
 use parking_lot::Mutex;
 use rt::{Disk, OsRandom, Random, SimRandom};
@@ -118,10 +119,10 @@ pub(crate) struct Shared {
     pub connections: TaskTracker,
     /// The tasks that accept connections. Each may add connections until it has ended.
     pub acceptors: TaskTracker,
-    /// Cancelled when the edge begins to stop.
-    pub accepting: CancellationToken,
+    /// Raised when the edge begins to stop.
+    pub stopping: Signal,
     /// Closes the connections that are still open at the end of the drain.
-    pub abort: CancellationToken,
+    pub abort: Signal,
     pub ports: Ports,
     pub tls_address: Option<SocketAddr>,
     pub metrics_address: OnceLock<SocketAddr>,
@@ -135,6 +136,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Whether most of the allowed connections are open.
+    pub fn is_crowded(&self) -> bool {
+        self.free_slots.available_permits() < self.config.max_connections / 8
+    }
+
     /// The number of open connections.
     pub fn open_connections(&self) -> usize {
         self.config.max_connections - self.free_slots.available_permits()
@@ -184,11 +190,11 @@ impl Edge {
             free_slots: Arc::new(Semaphore::new(config.max_connections)),
             connections: TaskTracker::new(),
             acceptors: TaskTracker::new(),
-            abort: CancellationToken::new(),
+            abort: Signal::default(),
             ports: Ports::new(own, store.reserved().clone()),
             tls_address,
             metrics_address: OnceLock::new(),
-            accepting: CancellationToken::new(),
+            stopping: Signal::default(),
             http_listener: Mutex::default(),
             tls: served.tls_config(),
             certificates: served,
@@ -210,13 +216,13 @@ impl Edge {
     /// instances still have connections, unless the next edge of this node does that.
     pub async fn run(self, shutdown: CancellationToken) {
         let Self { shared, mut follower, tls, link, certificates } = self;
-        let accepting = shared.accepting.clone();
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         // Ends all tasks also if this future is dropped.
-        let _guards = [&accepting, &stop, &shared.abort].map(|token| token.clone().drop_guard());
+        let _guards = (RaiseOnDrop(&shared.stopping), stop.clone().drop_guard(), RaiseOnDrop(&shared.abort));
         if let Some(listener) = tls {
-            let accept = listener::accept(Arc::clone(&shared), listener, Source::Tls, accepting.clone());
+            let accept =
+                listener::accept(Arc::clone(&shared), listener, Source::Tls, shared.stopping.token.clone());
             shared.acceptors.spawn(accept);
         }
         follower.open_ports();
@@ -232,7 +238,7 @@ impl Edge {
             tasks.spawn(stop.clone().run_until_cancelled_owned(follower.run(link, reopen)));
         }
         shutdown.cancelled().await;
-        accepting.cancel();
+        shared.stopping.raise();
         // They also accept the clients that wait in the backlog.
         shared.acceptors.close();
         shared.acceptors.wait().await;
@@ -262,7 +268,7 @@ async fn drain(shared: &Shared) {
     tracing::info!(open, "accepting no more connections; waiting until the open ones end");
     if timeout(shared.config.drain_wait, shared.connections.wait()).await.is_err() {
         tracing::warn!(open = shared.connections.len(), "connections did not end in time and are closed");
-        shared.abort.cancel();
+        shared.abort.raise();
         shared.connections.wait().await;
     }
 }

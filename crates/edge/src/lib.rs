@@ -38,6 +38,7 @@ mod ports;
 mod postgres;
 mod relay;
 mod routing_table;
+mod signal;
 
 pub use control_link::{ControlLink, Plans};
 pub use edge::{Config, Edge, Handle, StartError};

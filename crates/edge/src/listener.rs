@@ -131,7 +131,7 @@ fn serve(shared: &Arc<Shared>, source: Source, stream: TcpStream) {
         let outcome = tokio::select! {
             biased;
             outcome = connection::serve(&shared, source, stream) => outcome,
-            () = shared.abort.cancelled() => Outcome::Stopped,
+            () = shared.abort.raised() => Outcome::Stopped,
         };
         drop(permit);
         shared.meter.ended(outcome);

@@ -71,7 +71,7 @@ impl Follower {
         for port in wanted {
             let shared = &self.shared;
             self.ports.entry(port).or_insert_with(|| {
-                let stop = shared.accepting.child_token();
+                let stop = shared.stopping.token.child_token();
                 shared.acceptors.spawn(listen_on(Arc::clone(shared), port, stop.clone()));
                 stop
             });
@@ -88,7 +88,7 @@ impl Follower {
         let is_taken = self.ports.contains_key(&address.port());
         if is_needed && !is_taken {
             self.http.get_or_insert_with(|| {
-                let stop = shared.accepting.child_token();
+                let stop = shared.stopping.token.child_token();
                 shared.acceptors.spawn(listen_for_http(Arc::clone(shared), address, stop.clone()));
                 stop
             });

@@ -205,6 +205,9 @@ pub(super) fn waiting(survey: &Survey<'_>) -> String {
             })
             .collect(),
     };
+    if let Some(host) = survey.uncertified() {
+        waits.push(format!("a certificate for {host}, whose tls route serves until then (holdfast certs)"));
+    }
     if waits.is_empty() {
         waits.push("the next look of the planner".to_owned());
     }

@@ -17,7 +17,9 @@ use std::{
     sync::Arc,
 };
 use types::{
-    DeployId, DurationMs, EnvId, InstanceId, Name, ReleaseId, RouteId, Timestamp, limits, manifest::Strategy,
+    DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp, limits,
+    manifest::{RouteMode, Strategy},
+    plan::RouteMatch,
 };
 
 /// What the environment is doing.
@@ -293,6 +295,20 @@ impl<'a> Survey<'a> {
         !wanted && hopeless && instance.state != InstanceState::Ready
     }
 
+    /// A host that changes from a `tls` route to an HTTP route and has no certificate yet. Its old instances have one.
+    pub(super) fn uncertified(&self) -> Option<HostPattern> {
+        let org = self.state.org_of(self.env_id).filter(|_| self.strategy == Strategy::Rolling)?;
+        let routes = self.release?.manifest.routes.iter().filter(|route| route.mode == Some(RouteMode::Http));
+        let is_served_by_app = |host| {
+            let route = self.state.route_keys.get(&RouteMatch::Tls { host });
+            route.is_some() && self.groups.values().any(|group| group.held)
+        };
+        let mut hosts = routes.filter_map(|route| route.host.clone());
+        hosts.find(|host| {
+            host.exact().is_some_and(is_served_by_app) && self.state.certificates.chosen(org, host).is_none()
+        })
+    }
+
     /// Until when nothing is placed, because too much failed just before.
     pub(super) fn held_until(&self) -> Option<Timestamp> {
         let until = self.env.last_failed.plus(backoff(self.env.failed_in_a_row));
@@ -323,6 +339,7 @@ impl<'a> Survey<'a> {
     /// Everything that a deploy waits for before its cutover is there.
     pub(super) fn is_rolled(&self) -> bool {
         self.groups.values().filter(|group| group.declared).all(|group| group.is_rolled(self.now))
+            && self.uncertified().is_none()
     }
 
     /// Why what is missing would find no place even if what it replaces were gone; `None` if it would.

@@ -103,9 +103,10 @@ impl Ports {
         new.filter_map(|(place, port)| self.check(state, actor, place, port).err()).collect()
     }
 
-    /// Whether a manifest asks for a port that no route has.
+    /// Whether a manifest asks for a port that no route has, or for the first HTTP route.
     pub fn is_asked_for(state: &State, manifest: &Manifest) -> bool {
         manifest.routes.iter().any(|route| new_port(state, route).is_some())
+            || (manifest.has_http() && state.http_hosts().next().is_none())
     }
 
     /// Checks the port of a new route, which stands at this place of its manifest.

@@ -72,7 +72,7 @@ fn run(world: &mut World, command: CertificateCommand) -> Result<Vec<&'static st
     Ok(events.iter().map(Event::kind).collect())
 }
 
-fn upload(world: &mut World, number: u8, names: &[&str], lifetime: u64) {
+pub fn upload(world: &mut World, number: u8, names: &[&str], lifetime: u64) {
     let (org, certificate) = (world.org, certificate(number, names, world.now, lifetime));
     run(world, CertificateCommand::Upload { org, certificate }).expect("uploaded");
 }

@@ -124,6 +124,15 @@ fn a_host_changes_its_mode_and_no_instance_is_spoken_to_in_the_other_one() {
     let mut world = world();
     for (nth, mode) in [RouteMode::Tls, RouteMode::Http, RouteMode::Tls].into_iter().enumerate() {
         world.apply(app("shop", mode, "shop.example")).expect("applied");
+        if mode == RouteMode::Http {
+            settle(&mut world, |world, routes| {
+                let has_tls =
+                    |route: &EdgeRoute| route.matches.mode() == RouteMode::Tls && !route.backends.is_empty();
+                assert!(routes.iter().any(has_tls), "the old instances serve until there is a certificate");
+                assert!(world.state.envs[&world.env("shop", "prod")].rolling.is_some());
+            });
+            crate::certificates::upload(&mut world, 1, &["shop.example"], 90);
+        }
         settle(&mut world, |world, routes| {
             assert!(nth == 0 || routes.iter().any(|route| !route.backends.is_empty()), "nothing serves");
             for (route, backend) in
@@ -147,4 +156,21 @@ fn http_routes_wait_until_servers_and_edges_are_upgraded() {
     assert_eq!(refused, Err(Rejection::EdgeNotUpgraded { node: name("two") }));
     world.state.format = 3;
     assert_eq!(apply(&mut world, org, manifest, Ports::default()), Err(Rejection::NotUpgraded));
+}
+
+#[test]
+fn a_new_route_takes_requests_from_a_wider_one_with_its_first_backend() {
+    let mut world = world();
+    world.apply(app("shop", RouteMode::Http, "*.shop.example")).expect("applied");
+    settle(&mut world, |_, _| ());
+    world.apply(app("api", RouteMode::Http, "a.shop.example/api")).expect("applied");
+    let count = |world: &World| edge_plan(&world.state, "test").routes.len();
+    assert_eq!(count(&world), 1);
+    settle(&mut world, |_, routes| assert!(routes.iter().all(|route| !route.backends.is_empty())));
+    world.ok(Command::Deploy(DeployCommand::Scale {
+        env: world.env("api", "prod"),
+        process: name("web"),
+        replicas: 0,
+    }));
+    settle(&mut world, |world, _| assert_eq!(count(world), 2, "its requests are not the wildcard's"));
 }

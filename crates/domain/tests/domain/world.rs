@@ -170,7 +170,9 @@ impl World {
     /// The node renews its leases.
     pub fn lease(&mut self, id: NodeId) {
         let machine = &self.machines[&id];
-        let seen = RoleStatus { last: self.now, generation: machine.generation, ..RoleStatus::default() };
+        let ports = types::plan::Listening { http: Some(Default::default()), ..Default::default() }.into();
+        let seen =
+            RoleStatus { last: self.now, generation: machine.generation, ports, ..RoleStatus::default() };
         let has = |role| machine.roles.contains(&role).then(|| seen.clone());
         let seen = NodeStatus { agent: has(NodeRole::Agent), edge: has(NodeRole::Edge), apart: None };
         self.observed.nodes.insert(id, seen);

@@ -13,16 +13,16 @@ use std::{
     future::poll_fn,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
-use types::limits;
+use types::{limits, manifest::HttpVersion};
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
 
 /// How far the body of a request has come.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct Progress {
     /// When its last part came, or when the edge began to wait for the next one.
     pub since: Instant,
@@ -30,6 +30,22 @@ pub struct Progress {
     pub waits_for_client: bool,
     /// Why it was not passed on completely.
     pub failure: Option<Refusal>,
+    /// The task that sends it, while that waits for the client.
+    sender: Option<Waker>,
+}
+
+/// The body of a request as its exchange sees it. Dropping this ends the body: it is sent by the task of the connection
+/// to the instance, where no limit would reach it.
+pub struct UploadHandle(pub Arc<Mutex<Progress>>);
+
+impl Drop for UploadHandle {
+    fn drop(&mut self) {
+        let mut progress = self.0.lock();
+        progress.failure.get_or_insert(Refusal::SlowClient);
+        if let Some(sender) = progress.sender.take() {
+            sender.wake();
+        }
+    }
 }
 
 /// The body of a request.
@@ -51,7 +67,8 @@ impl Upload {
     /// A body of at most `limit` bytes.
     pub fn new(body: Incoming, head: &Parts, client: &Arc<Client>, limit: u64) -> Self {
         Self((!body.is_end_stream()).then(|| {
-            let progress = Progress { since: Instant::now(), waits_for_client: false, failure: None };
+            let progress =
+                Progress { since: Instant::now(), waits_for_client: false, failure: None, sender: None };
             let (client, version, progress) =
                 (Arc::clone(client), head.version, Arc::new(Mutex::new(progress)));
             let is_coming = version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
@@ -59,10 +76,16 @@ impl Upload {
         }))
     }
 
-    /// Its progress; `None` if it is empty.
-    pub fn progress(&self) -> Option<Arc<Mutex<Progress>>> {
-        self.0.as_ref().map(|upload| Arc::clone(&upload.progress))
+    /// Its handle; `None` if it is empty.
+    pub fn handle(&self) -> Option<UploadHandle> {
+        self.0.as_ref().map(|upload| UploadHandle(Arc::clone(&upload.progress)))
     }
+}
+
+/// Whether a body that has no more frames is complete. hyper reports an HTTP/2 stream that was reset without an error
+/// code like one that has ended.
+fn is_complete(body: &Incoming, version: Version) -> bool {
+    version != Version::HTTP_2 || body.is_end_stream()
 }
 
 impl Drop for Upload {
@@ -97,8 +120,7 @@ impl Uploading {
                 }
                 None => Some(Err(Refusal::TooLarge)),
             },
-            // hyper reports a stream that was reset without an error code like a complete one.
-            None if self.version != Version::HTTP_2 || self.body.is_end_stream() => None,
+            None if is_complete(&self.body, self.version) => None,
             None | Some(Err(_)) => Some(Err(Refusal::Malformed("The request body is incomplete."))),
         })
     }
@@ -113,6 +135,10 @@ impl Body for Upload {
         let polled = upload.poll(context);
         upload.is_coming = !matches!(polled, Poll::Ready(None | Some(Err(Refusal::Malformed(_)))));
         let mut progress = upload.progress.lock();
+        if let Some(failure) = progress.failure {
+            return Poll::Ready(Some(Err(failure)));
+        }
+        progress.sender = polled.is_pending().then(|| context.waker().clone());
         if polled.is_ready() || !progress.waits_for_client {
             progress.since = Instant::now();
         }
@@ -143,9 +169,9 @@ pub enum Download {
 /// A response that comes from an instance.
 pub struct Downloading {
     body: Incoming,
+    version: Version,
     connection: Borrowed,
     exchange: Box<Exchange>,
-    upload: Option<Arc<Mutex<Progress>>>,
     /// Since when the edge waits for the next frame.
     waiting_since: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
@@ -153,12 +179,9 @@ pub struct Downloading {
 
 impl Download {
     /// Passes a body on, and gives its connection back after it.
-    pub fn stream(
-        body: Incoming,
-        mut connection: Borrowed,
-        exchange: Box<Exchange>,
-        upload: Option<Arc<Mutex<Progress>>>,
-    ) -> Self {
+    pub fn stream(body: Incoming, mut connection: Borrowed, exchange: Box<Exchange>) -> Self {
+        let version =
+            if connection.version() == HttpVersion::Http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         if body.is_end_stream() {
             connection.give_back();
         }
@@ -166,7 +189,7 @@ impl Download {
             body,
             connection,
             exchange,
-            upload,
+            version,
             waiting_since: None,
             timer: None,
         }))
@@ -185,6 +208,10 @@ impl Downloading {
             self.exchange.cut_off(&error);
             Refusal::BadGateway
         })?;
+        if frame.is_none() && !is_complete(&self.body, self.version) {
+            self.exchange.report(&"the instance has reset the stream before the end of the response");
+            return Poll::Ready(Some(Err(Refusal::BadGateway)));
+        }
         self.exchange.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len) as u64;
         if frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream() {
             self.connection.give_back();
@@ -199,7 +226,8 @@ impl Downloading {
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(since + wait)));
         loop {
             ready!(timer.as_mut().poll(context));
-            let since = self.upload.as_ref().map_or(since, |upload| upload.lock().since.max(since));
+            let since =
+                self.exchange.upload.as_ref().map_or(since, |upload| upload.0.lock().since.max(since));
             if since + wait <= timer.deadline() {
                 return Poll::Ready(());
             }

@@ -77,7 +77,7 @@ impl Client {
     }
 
     /// Whether the client has sent no request yet, or only a part of its next one's head.
-    pub fn owes_head(&self) -> bool {
+    pub fn is_due(&self) -> bool {
         !self.had_request.load(Relaxed) || !self.head.lock().is_empty()
     }
 
@@ -168,7 +168,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientIo<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices));
-        self.client.note_progress();
+        // Answers to the pings of a client without a request are no progress.
+        if self.client.had_request.load(Relaxed) {
+            self.client.note_progress();
+        }
         Poll::Ready(written)
     }
 

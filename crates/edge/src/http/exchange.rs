@@ -1,6 +1,6 @@
 //! One request of a route from its head to the end of its response: what it holds, and what is recorded of it.
 
-use super::{client::InProgress, headers::Origin};
+use super::{body::UploadHandle, client::InProgress, headers::Origin};
 use crate::{
     backend::{OpenConnection, Target},
     routing_table::{Route, RouteCounters},
@@ -27,6 +27,8 @@ pub struct Exchange {
     pub id: HeaderValue,
     pub options: HttpOptions,
     pub started: Instant,
+    /// The body of the request, if it has one.
+    pub upload: Option<UploadHandle>,
     /// The bytes of the response body so far.
     pub bytes: u64,
     /// Whether its route had too many requests before it.
@@ -72,6 +74,7 @@ impl Exchange {
             id,
             options: route.options,
             started: Instant::now(),
+            upload: None,
             bytes: 0,
             is_over_limit: others >= route.options.max_connections,
             route: route.id,

@@ -41,13 +41,14 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use types::{HostName, limits};
+use types::{HostName, limits, manifest::HttpVersion};
 
-/// The flow-control window of an upload over HTTP/2: 10 MB/s at a round trip of 100 ms.
+/// The flow-control window of an upload over HTTP/2: 10 MB/s at a round trip of 100 ms. That of a connection is larger,
+/// so that an app which does not read holds up no other.
 const UPLOAD_WINDOW: u32 = 1 << 20;
-/// How long an idle HTTP/1 connection stays open after the edge has begun to stop. A busy client sends another request
-/// in this time and is told to close; closing at once could cross that request.
-const STOPPING_IDLE: Duration = Duration::from_secs(1);
+/// How long an idle connection stays open while the edge is crowded, and an HTTP/1 connection once it stops. A busy
+/// client sends another request in this time; closing at once could cross that request.
+const SHORT_IDLE: Duration = Duration::from_secs(1);
 
 /// Serves a connection whose ClientHello, `hello`, asks for `name`.
 pub async fn serve_tls(shared: &Arc<Shared>, stream: TcpStream, name: HostName, hello: Vec<u8>) -> Outcome {
@@ -80,7 +81,7 @@ async fn handshake(shared: &Shared, stream: TcpStream, hello: Vec<u8>) -> Option
         }
     });
     // After a refused ClientHello this only sends the alert.
-    let wait = if is_valid { limits::HTTP_HEAD_WAIT.into() } else { STOPPING_IDLE };
+    let wait = if is_valid { limits::HTTP_HEAD_WAIT.into() } else { SHORT_IDLE };
     timeout(wait, accept).await.ok()?.ok().filter(|_| is_valid).map(Box::new)
 }
 
@@ -98,11 +99,12 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
     let connection = http1::Builder::new()
         .header_read_timeout(None)
         .max_header_size(limits::HTTP_HEAD)
-        .max_buf_size(2 * limits::HTTP_HEAD)
+        .max_buf_size(limits::HTTP_HEAD)
         .title_case_headers(true)
         .serve_connection(io, service_fn(|request| respond(client, request)))
         .with_upgrades();
-    drive(client, Box::pin(connection), STOPPING_IDLE, http1::UpgradeableConnection::graceful_shutdown).await;
+    drive(client, Box::pin(connection), HttpVersion::Http1, http1::UpgradeableConnection::graceful_shutdown)
+        .await;
     if let Some(tunnel) = client.take_tunnel() {
         Box::pin(tunnel.run(client)).await;
     }
@@ -114,25 +116,24 @@ async fn serve_http2(client: &Arc<Client>, stream: Box<TlsStream<TcpStream>>) {
         .max_concurrent_streams(limits::HTTP2_STREAMS)
         .max_header_list_size(limits::HTTP_HEAD as u32)
         .initial_stream_window_size(UPLOAD_WINDOW)
-        .initial_connection_window_size(2 * UPLOAD_WINDOW)
+        .initial_connection_window_size(8 * UPLOAD_WINDOW)
         .max_send_buf_size(2 * limits::HTTP_HEAD)
         .serve_connection(io, service_fn(|request| respond(client, request)));
-    drive(client, Box::pin(connection), Duration::ZERO, http2::Connection::graceful_shutdown).await;
+    drive(client, Box::pin(connection), HttpVersion::Http2, http2::Connection::graceful_shutdown).await;
 }
 
-/// Runs a connection until it ends. `shut_down` lets its requests end and takes no new ones (GOAWAY in HTTP/2). That is
-/// called when the connection is idle for too long, or for `stopping_idle` once the edge stops; if that is zero, also
-/// when it is busy.
+/// Runs a connection until it ends. `shut_down` lets its requests end and takes no new ones. That is called when the
+/// connection is idle for too long, and for HTTP/2, where it sends GOAWAY, as soon as the edge stops.
 async fn drive<C: Future>(
     client: &Client,
     mut connection: Pin<Box<C>>,
-    stopping_idle: Duration,
+    version: HttpVersion,
     shut_down: impl Fn(Pin<&mut C>),
 ) {
-    let config = &client.shared.config;
-    let mut stop = pin!(client.shared.accepting.cancelled());
+    let (shared, is_http2) = (&client.shared, version == HttpVersion::Http2);
+    let mut stop = pin!(shared.stopping.raised());
     let (mut since, mut activity) = (Instant::now(), 0);
-    let mut timer = pin!(sleep_until(since + config.head_wait));
+    let mut timer = pin!(sleep_until(since + shared.config.head_wait));
     let (mut is_stopping, mut is_closing) = (false, false);
     poll_fn(|context| {
         loop {
@@ -141,28 +142,27 @@ async fn drive<C: Future>(
                 return Poll::Ready(());
             }
             is_stopping = is_stopping || stop.as_mut().poll(context).is_ready();
-            if client.activity() != activity {
-                (since, activity) = (Instant::now(), client.activity());
-            }
-            let (is_busy, is_due) = (client.is_busy(), is_closing || client.owes_head());
-            let wait = match (is_busy, is_due, is_stopping) {
-                (false, true, _) => config.head_wait,
-                (false, false, true) => stopping_idle,
-                _ => config.keepalive,
-            };
-            if is_closing || !is_stopping || !stopping_idle.is_zero() {
+            if is_closing || !(is_stopping && is_http2) {
+                if client.activity() != activity {
+                    (since, activity) = (Instant::now(), client.activity());
+                }
+                let (is_busy, is_due) = (client.is_busy(), is_closing || client.is_due());
+                let wait = match (is_busy, is_due) {
+                    (false, true) => shared.config.head_wait,
+                    (false, false) if is_stopping || shared.is_crowded() => SHORT_IDLE,
+                    _ => shared.config.keepalive,
+                };
                 // The timer is moved only to an earlier time, or when it fires: not with each request.
                 if since + wait < timer.deadline() {
                     timer.as_mut().reset(since + wait);
                 }
                 std::task::ready!(timer.as_mut().poll(context));
-                let now = Instant::now();
-                if is_busy || now < since + wait {
-                    timer.as_mut().reset(if is_busy { now + wait } else { since + wait });
-                    since = if is_busy { now } else { since };
+                since = if is_busy { Instant::now() } else { since };
+                if Instant::now() < since + wait {
+                    timer.as_mut().reset(since + wait);
                     continue;
                 }
-                if is_due {
+                if is_closing || (is_due && !is_http2) {
                     return Poll::Ready(());
                 }
             }

@@ -12,7 +12,15 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 use tokio::{net::TcpStream, time::Instant};
 use types::{limits, manifest::HttpVersion};
 
@@ -36,8 +44,8 @@ struct Connections {
 #[derive(Debug)]
 enum Sender {
     Http1(http1::SendRequest<Upload>),
-    /// The count of the `Arc`: the pool and each request.
-    Http2(http2::SendRequest<Upload>, Arc<()>),
+    /// With the number of streams that the instance allows. The pool and each request hold that `Arc`.
+    Http2(http2::SendRequest<Upload>, Arc<AtomicUsize>),
 }
 
 impl Sender {
@@ -45,7 +53,7 @@ impl Sender {
         match (self, version) {
             (Self::Http1(sender), HttpVersion::Http1) => sender.is_ready(),
             (Self::Http2(sender, users), HttpVersion::Http2) => {
-                sender.is_ready() && Arc::strong_count(users) <= STREAMS
+                sender.is_ready() && Arc::strong_count(users) <= users.load(Relaxed)
             }
             _ => false,
         }
@@ -98,15 +106,25 @@ impl Borrowed {
                 Sender::Http1(sender)
             }
             HttpVersion::Http2 => {
-                let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+                // Requests would go on joining a connection to a machine that is gone.
+                let _broken = socket2::SockRef::from(io.inner())
+                    .set_tcp_user_timeout(Some(limits::EDGE_CONNECT_TOTAL.into()));
+                let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
                     .initial_stream_window_size(WINDOW)
                     .initial_connection_window_size(WINDOW * STREAMS as u32)
                     .max_header_list_size(limits::HTTP_HEAD as u32)
                     .max_send_buf_size(2 * limits::HTTP_HEAD)
                     .handshake(io)
                     .await?;
-                tokio::spawn(connection);
-                Sender::Http2(sender, Arc::default())
+                let streams = Arc::new(AtomicUsize::new(STREAMS));
+                let allowed = Arc::downgrade(&streams);
+                tokio::spawn(poll_fn(move |context| {
+                    if let Some(allowed) = allowed.upgrade() {
+                        allowed.store(connection.current_max_send_streams().min(STREAMS), Relaxed);
+                    }
+                    Pin::new(&mut connection).poll(context)
+                }));
+                Sender::Http2(sender, streams)
             }
         };
         if let Some(shared) = sender.share() {

@@ -39,7 +39,10 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep_until};
-use types::{HostName, limits, manifest::HttpOptions};
+use types::{
+    HostName, limits,
+    manifest::{HttpOptions, HttpVersion},
+};
 
 /// RFC 8555, 8.3.
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
@@ -62,7 +65,7 @@ pub async fn handle(request: InProgress, incoming: Request<Incoming>) -> Respons
         }
     };
     let may_close = version != Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS;
-    if may_close && (is_last || client.shared.accepting.is_cancelled()) {
+    if may_close && (is_last || client.shared.stopping.is_raised()) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
@@ -163,7 +166,7 @@ async fn forward(
     if let Some((_, protocol)) = &upgrade {
         headers::set_upgrade(&mut head.headers, protocol.clone());
     }
-    let upload = body.progress();
+    exchange.upload = body.handle();
     let sent = match body.size_hint().lower() > options.max_body.bytes() {
         true => Err(Refusal::TooLarge),
         false if exchange.is_over_limit => Err(Refusal::Overloaded),
@@ -187,9 +190,7 @@ async fn forward(
             owner.set_tunnel(Tunnel { client, backend, exchange });
             response.map(|_| Download::Page(None))
         }
-        (Ok((response, connection)), _) => {
-            response.map(|body| Download::stream(body, connection, exchange, upload))
-        }
+        (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange)),
     };
     if let Some(age) = options.hsts.filter(|_| is_tls) {
         let value = || format!("max-age={}", age.as_ms() / 1000).try_into().expect("a valid value");
@@ -230,20 +231,14 @@ async fn send(
     origin: &Origin,
     mut request: Request<Upload>,
 ) -> Result<(Response<Incoming>, Borrowed), Refusal> {
-    let upload = request.body().progress();
-    let is_grpc = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
-    let options = match request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
-        // Either side of a call may be silent for long, also before the head of the response.
-        true => HttpOptions {
-            timeout: exchange.options.idle_timeout,
-            client_timeout: exchange.options.idle_timeout,
-            ..exchange.options
-        },
-        false => exchange.options,
-    };
+    let upload = exchange.upload.as_ref().map(|upload| Arc::clone(&upload.0));
+    // HTTP/2 cannot switch protocols. Most apps that speak it speak HTTP/1 too.
+    let version = request.headers().contains_key(UPGRADE).then_some(HttpVersion::Http1);
     let (mut choice, mut may_repeat) = (Choice::Any, upload.is_none() && request.method().is_safe());
     for _ in 0..ATTEMPTS {
-        let mut connection = borrow(exchange, &choice).await?;
+        let mut connection = borrow(exchange, &choice, version).await?;
+        let is_http2 = connection.version() == HttpVersion::Http2;
+        let options = if is_http2 { for_http2(exchange.options, &request) } else { exchange.options };
         headers::convert(&mut request, origin, connection.version());
         let copy = may_repeat.then(|| copy_of(&request));
         let sent = tokio::select! {
@@ -261,7 +256,8 @@ async fn send(
         let target = Arc::clone(&connection.target);
         (request, choice) = match (error.take_message(), copy) {
             (Some(unsent), _) => (unsent, Choice::Avoid(target)),
-            (None, Some(copy)) if is_reset(error.error()) => {
+            // HTTP/2 reports any end of its connection as a broken pipe.
+            (None, Some(copy)) if !is_http2 && is_reset(error.error()) => {
                 may_repeat = false;
                 (copy, Choice::Avoid(target))
             }
@@ -281,6 +277,20 @@ async fn send(
     }
     exchange.report(&"instances closed their connections before the request was sent");
     Err(Refusal::Unavailable)
+}
+
+/// Either side of a gRPC call may be silent for long, also before the head of the response.
+fn for_http2(options: HttpOptions, request: &Request<Upload>) -> HttpOptions {
+    match request
+        .headers()
+        .get(CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    {
+        true => {
+            HttpOptions { timeout: options.idle_timeout, client_timeout: options.idle_timeout, ..options }
+        }
+        false => options,
+    }
 }
 
 fn copy_of(request: &Request<Upload>) -> Request<Upload> {
@@ -306,7 +316,8 @@ async fn expiry(options: &HttpOptions, upload: Option<&Mutex<Progress>>) -> Refu
         return Refusal::Timeout;
     };
     loop {
-        let (Progress { since, waits_for_client, .. }, now) = (*upload.lock(), Instant::now());
+        let Progress { since, waits_for_client, .. } = *upload.lock();
+        let now = Instant::now();
         let (wait, refusal) =
             if waits_for_client { (of_client, Refusal::SlowClient) } else { (of_app, Refusal::Timeout) };
         if since.max(sent) + wait <= now {
@@ -317,14 +328,18 @@ async fn expiry(options: &HttpOptions, upload: Option<&Mutex<Progress>>) -> Refu
     }
 }
 
-/// Gets a connection to an instance of the request's route.
+/// Gets a connection to an instance of the request's route. `version`: instead of the one that the instance declares.
 ///
 /// Holds the table until the request is counted as open: `acked_means_unused` depends on it.
-async fn borrow(exchange: &mut Exchange, choice: &Choice) -> Result<Borrowed, Refusal> {
+async fn borrow(
+    exchange: &mut Exchange,
+    choice: &Choice,
+    version: Option<HttpVersion>,
+) -> Result<Borrowed, Refusal> {
     let client = Arc::clone(&exchange.request.client);
     let table: Arc<Table> = client.shared.active.table();
     let found = match table.by_id(exchange.route()) {
-        Some(route) => connection_of(&client.shared, route, choice).await,
+        Some(route) => connection_of(&client.shared, route, choice, version).await,
         None => None,
     };
     match (found, choice) {
@@ -343,14 +358,19 @@ async fn borrow(exchange: &mut Exchange, choice: &Choice) -> Result<Borrowed, Re
     }
 }
 
-async fn connection_of(shared: &Shared, route: &Route, choice: &Choice) -> Option<Borrowed> {
+async fn connection_of(
+    shared: &Shared,
+    route: &Route,
+    choice: &Choice,
+    version: Option<HttpVersion>,
+) -> Option<Borrowed> {
     let now = Instant::now();
     let mut candidates = Candidates::new(shared, route);
     if let Choice::Avoid(target) = choice {
         candidates.avoid(target);
     }
     for backend in candidates {
-        let (target, version) = (&backend.target, backend.version);
+        let (target, version) = (&backend.target, version.unwrap_or(backend.version));
         let pooled = match choice {
             Choice::Only(only) if !Arc::ptr_eq(only, target) => continue,
             // An ejected target is admitted again by a new connection.

@@ -4,8 +4,8 @@
 //! no timeout for it, and does not poll a body meanwhile. But that tells the two kinds of waiting apart: a stream that
 //! is pending, although it did not last poll a pending response or body, waits for its client.
 
-use std::{cell::Cell, future::poll_fn, pin::Pin, task::Poll, time::Duration};
-use tokio::time::{Sleep, sleep};
+use std::{cell::Cell, future::poll_fn, pin::pin, task::Poll, time::Duration};
+use tokio::time::sleep;
 
 thread_local! {
     /// Whether the response or body that was polled last was ready.
@@ -24,17 +24,20 @@ pub struct Executor(pub Duration);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, stream: F) {
-        let (wait, mut stream) = (self.0, Box::pin(stream));
-        let mut timer: Option<Pin<Box<Sleep>>> = None;
-        tokio::spawn(poll_fn(move |context| {
-            WAS_READY.set(None);
-            if stream.as_mut().poll(context).is_ready() {
-                return Poll::Ready(());
-            }
-            if let Some(was_ready) = WAS_READY.get() {
-                timer = was_ready.then(|| Box::pin(sleep(wait)));
-            }
-            timer.as_mut().map_or(Poll::Pending, |timer| timer.as_mut().poll(context))
-        }));
+        let wait = self.0;
+        tokio::spawn(async move {
+            let (mut stream, mut timer) = (pin!(stream), None);
+            poll_fn(|context| {
+                WAS_READY.set(None);
+                if stream.as_mut().poll(context).is_ready() {
+                    return Poll::Ready(());
+                }
+                if let Some(was_ready) = WAS_READY.get() {
+                    timer = was_ready.then(|| Box::pin(sleep(wait)));
+                }
+                timer.as_mut().map_or(Poll::Pending, |timer| timer.as_mut().poll(context))
+            })
+            .await;
+        });
     }
 }

@@ -252,3 +252,36 @@ async fn a_client_that_reads_only_after_its_upload_gets_the_refusal() {
     let answer = site.raw(&format!("{head}Expect: 100-continue\r\n\r\n")).await;
     assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
 }
+
+#[tokio::test]
+async fn an_upload_ends_with_its_response() {
+    let closed = Arc::new(AtomicU32::new(0));
+    let count = Arc::clone(&closed);
+    let early = listen(1, move |mut stream| {
+        let closed = Arc::clone(&count);
+        async move {
+            read_head(&mut stream).await?;
+            stream.write_all(OK).await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok();
+            io::Result::Ok(closed.fetch_add(1, SeqCst))
+        }
+    });
+    let site = Site::new(vec![route(HOST, &[&early.await])]).await;
+    for (nth, mut client) in (1..).zip(site.clients().await) {
+        let (_stalled, body) = streams::channel();
+        assert_eq!(client.ask(Request::post("https://a.shop.test/"), body).await.text, "ok");
+        until("the connection to the app is closed", || closed.load(SeqCst) == nth).await;
+    }
+}
+
+#[tokio::test]
+async fn idle_connections_make_room_when_the_edge_is_crowded() {
+    let site = Site::with(vec![route(HOST, &[&mirror(1).await])], |config| config.max_connections = 8).await;
+    let mut clients = Vec::new();
+    while clients.len() < 8 {
+        let mut client = Client::new(&site.edge, HOST, "http/1.1").await;
+        assert_eq!(client.get("a.shop.test/").await.status, 200);
+        clients.push(client);
+    }
+    until("there is room again", || site.edge.handle.open_connections() < 8).await;
+}
