@@ -2,25 +2,25 @@
 //! answers itself.
 
 pub use crate::{
+    http::sessions::{
+        SEC_FETCH_SITE, UNATTENDED,
+        oidc::{Callback, LoggedIn, ProviderLogin, Redirect},
+    },
     http::{
         connection_of,
         extract::form as read_form,
         permissions::{given_by, may},
         streams::{respond as stream_events, wants_events},
     },
-    resources::sessions::{
-        SEC_FETCH_SITE, UNATTENDED,
-        oidc::{Callback, LoggedIn, ProviderLogin, Redirect},
-    },
 };
 
 use crate::{
     audit::{self, AuditedAttempt, Ended, Note},
+    http::sessions,
     http::{
         Http,
         layers::audit::{kind, source},
     },
-    resources::sessions,
     secret::Secret,
 };
 use api::{Outcome, Problem};

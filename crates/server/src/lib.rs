@@ -8,14 +8,18 @@ mod audit;
 pub mod backups;
 pub mod browser;
 pub mod cluster;
+mod config;
 mod core;
 pub mod encryption;
 mod heartbeats;
 mod http;
 pub mod peer;
 mod resources;
+mod roles;
+mod router;
 mod secret;
 mod server;
+pub mod webhooks;
 
 pub use crate::core::{
     Answer, Clocks, Core, Driver, NotVisible, RebuildResult, StartError,
@@ -25,16 +29,13 @@ pub use audit::{Audit, Ended, Entry, Journal, JournalError, LogPosition, Note, R
 pub use heartbeats::Heartbeats;
 pub use http::{
     Http, Listener, Options, Pages,
+    image_resolver::{ImageQuery, Images, Resolving},
     openapi::openapi,
     permissions::access,
-    router,
     serve::{Transport, serve, serve_with},
-};
-pub use resources::{
-    certificates::worker as acme,
-    images::resolve::{ImageQuery, Images, Resolving},
     sessions::providers,
-    webhooks::sender as webhooks,
 };
+pub use resources::certificates::worker as acme;
+pub use router::router;
 pub use secret::Secret;
 pub use server::{Config, Initialised, Server, ServerError, address_of, init};

@@ -6,14 +6,11 @@ use crate::{
     cluster::{Cluster, OpenError, RepairProgress, Services, Settings},
     core::{Answer, Core, StartError, reconciler},
     encryption::{Keyring, Source},
-    http::{self, Listener, serve::Transport},
+    http::{self, Listener, serve::Transport, sessions::providers},
     peer::{ApiCertificates, CaError, Identity},
-    resources::{
-        certificates::worker::Acme,
-        sessions::providers,
-        webhooks::sender::{self, Webhooks},
-    },
+    resources::certificates::worker::Acme,
     secret::Secret,
+    webhooks::{self, Webhooks},
 };
 use api::{Fingerprint, Place};
 use domain::{Actor, ClusterCommand, Command, NewToken};
@@ -46,7 +43,7 @@ pub struct Config {
     /// The ports that routes may open.
     pub route_ports: PortRange,
     /// Settings of webhook deliveries.
-    pub webhooks: sender::Settings,
+    pub webhooks: webhooks::Settings,
     /// The ACME client; by default off.
     pub acme: Acme,
     /// Which addresses it may connect to for webhooks, images and logins.
@@ -256,7 +253,7 @@ impl Server {
         let (core, cluster) = (self.core, self.cluster);
         parts.spawn(webhooks.run(core.clone(), stop.clone()));
         parts.spawn(self.config.acme.run(core.clone(), stop.clone()));
-        let router = http::router(core.clone(), options);
+        let router = crate::router(core.clone(), options);
         let backups = self.config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
             let log = Arc::new(cluster.log().clone());
@@ -580,7 +577,7 @@ mod tests {
             backups: None,
             providers: None,
             route_ports: PortRange::default(),
-            webhooks: sender::Settings::default(),
+            webhooks: webhooks::Settings::default(),
             egress: Policy::default(),
             registries: Policy::default().into(),
             acme: Acme::default(),

@@ -120,7 +120,8 @@ impl Front {
             }),
             world,
             client: reqwest::Client::builder()
-                .no_proxy().http1_only()
+                .no_proxy()
+                .http1_only()
                 .tls_danger_accept_invalid_certs(true)
                 .build()
                 .expect("a client"),

@@ -1,6 +1,5 @@
-//! What is shown before a namespace is deleted, a change is published without review, or a schema breaks values.
+//! What is shown before a namespace is deleted or a change is published without review.
 
-use super::{Schema, decide::broken_by};
 use crate::{confirmation::Content, state::State};
 use types::{ChangeId, NamespaceId, hex};
 
@@ -26,15 +25,6 @@ impl Content {
             content.add("stage", change.stage.as_str());
             content.add("release before it", release.unwrap_or(0).to_string());
         }
-        content
-    }
-
-    /// What a schema would break.
-    pub fn of_schema(state: &State, id: NamespaceId, schema: &Schema) -> Self {
-        let mut content = Self::default();
-        broken_by(&state.config, id, schema)
-            .into_iter()
-            .for_each(|broken| content.add(broken.place, broken.why));
         content
     }
 }

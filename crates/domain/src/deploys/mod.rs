@@ -54,6 +54,21 @@ pub enum DeployFailure {
     Deleted,
 }
 
+impl DeployFailure {
+    /// Why a deploy failed, as users read it.
+    pub fn description(&self) -> String {
+        match self {
+            Self::Attempts { reason, detail } if detail.is_empty() => {
+                format!("its instances failed: {reason}")
+            }
+            Self::Attempts { reason, detail } => format!("its instances failed: {reason}: {detail}"),
+            Self::Deadline { waiting } => format!("it was not done in time: {waiting}"),
+            Self::Superseded { by } => format!("deploy {by} took its place"),
+            Self::Deleted => "its environment was deleted".to_owned(),
+        }
+    }
+}
+
 /// Commands about deploys. `ports` is what the server knows of the ports that new routes may take.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]

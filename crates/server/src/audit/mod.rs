@@ -20,6 +20,7 @@ mod entry;
 mod flood;
 mod head;
 mod journal;
+mod mirrors;
 mod reading;
 mod recorder;
 mod recovery;
@@ -33,6 +34,7 @@ pub use self::{
 };
 pub(crate) use self::{
     flood::source,
+    mirrors::Mirrors,
     reading::{Filter, JournalPage, JournalRequest, JournalResponse, confirmed_by, last_of_log, of_log},
     recorder::AuditedAttempt,
     redact::{request, scrubbed},

@@ -11,9 +11,11 @@
 //! One code path for one member and for many: a server without [`Settings`] is a cluster of one that listens for no
 //! others.
 
+pub(crate) mod clocks;
 mod fitness;
 mod health_monitor;
 mod join;
+pub(crate) mod log_sizes;
 mod membership;
 mod open;
 mod repair;

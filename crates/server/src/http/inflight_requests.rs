@@ -4,8 +4,7 @@
 //! about one copy of the request, and another copy may have run or may be queued. So a problem reports *not executed* only
 //! if the log has no verdict, cannot have forgotten one, and no other copy is in flight here.
 
-use super::{Caller, Http, response::PendingProblem};
-use crate::resources::requests;
+use super::{Caller, Http, request_visibility::is_visible, response::PendingProblem};
 use api::{Code, Outcome, Problem};
 use domain::{State, Verdict, state::Decided};
 use std::{
@@ -69,7 +68,7 @@ pub(crate) fn tell(http: &Http, caller: Option<&Caller>, id: RequestId, carried:
         }
         return;
     }
-    let outcome = known(http, id, problem, |state, decided| requests::is_visible(state, caller, decided));
+    let outcome = known(http, id, problem, |state, decided| is_visible(state, caller, decided));
     problem.request_id = problem.request_id.or(Some(id));
     if outcome != problem.outcome {
         problem.outcome = outcome;
@@ -80,7 +79,7 @@ pub(crate) fn tell(http: &Http, caller: Option<&Caller>, id: RequestId, carried:
 /// The same for a copy that could not be forwarded: an earlier copy may have left a verdict here.
 pub(crate) fn recall(http: &Http, caller: Option<&Caller>, id: RequestId, problem: &mut Problem) {
     let state = http.core.state();
-    let decided = state.requests.get(id).filter(|decided| requests::is_visible(&state, caller, decided));
+    let decided = state.requests.get(id).filter(|decided| is_visible(&state, caller, decided));
     let outcome = match decided.map(|decided| decided.verdict) {
         Some(Verdict::Executed(_)) => Outcome::Executed,
         Some(Verdict::Refused { .. } | Verdict::Voided) => Outcome::NotExecuted,

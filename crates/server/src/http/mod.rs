@@ -13,19 +13,25 @@ pub(crate) mod confirmation;
 pub(crate) mod extract;
 mod fingerprint;
 pub(crate) mod guarded_action;
+pub(crate) mod image_resolver;
 mod inflight_requests;
 pub(crate) mod layers;
 mod listener;
+pub(crate) mod log_relay;
 mod lookup;
+mod metrics;
 pub(crate) mod openapi;
 mod operation_by_path;
+pub(crate) mod password;
 pub(crate) mod permissions;
 pub(crate) mod read;
-mod receipt;
+pub(crate) mod receipt;
 pub(crate) mod repair_mode;
+pub(crate) mod request_visibility;
 pub(crate) mod response;
 pub(crate) mod router;
 pub(crate) mod serve;
+pub(crate) mod sessions;
 pub(crate) mod streams;
 pub(crate) mod submission;
 pub(crate) mod write;
@@ -48,21 +54,20 @@ pub(crate) use self::{
 };
 pub use listener::{Listener, can_have_socket};
 
+use self::{
+    image_resolver::{Images, ResolvedImages},
+    log_relay::LogRelay,
+    metrics::HttpMetrics,
+    password::Hashers,
+    sessions::{Encrypted, Peer, Sessions, oidc::Providers, providers},
+};
 use crate::{
-    audit::Audit,
-    cluster::Cluster,
+    audit::{Audit, Mirrors},
+    cluster::{Cluster, log_sizes::LogSizes},
+    config::change_feed::ChangeFeed,
     core::Core,
-    resources::{
-        audit::Mirrors,
-        certificates::worker::Acme,
-        config::change_feed::ChangeFeed,
-        images::resolve::{self, Images, ResolvedImages},
-        logs::LogRelay,
-        metrics::HttpMetrics,
-        sessions::{Encrypted, Peer, Sessions, oidc::Providers, providers},
-        users::password::Hashers,
-        webhooks::sender::{self, Webhooks},
-    },
+    resources::certificates::worker::Acme,
+    webhooks::{self, Webhooks},
 };
 use api::Fingerprint;
 use axum::{Router, http::Extensions};
@@ -124,7 +129,7 @@ impl Default for Options {
             audit: Audit::default(),
             pin: None,
             providers: None,
-            webhooks: Webhooks::new(sender::Settings::default(), Policy::default()),
+            webhooks: Webhooks::new(webhooks::Settings::default(), Policy::default()),
             acme: Acme::default(),
             console: None,
         }
@@ -149,6 +154,7 @@ pub struct Shared {
     pub(crate) audit: Audit,
     pub(crate) mirrors: Mirrors,
     pub(crate) figures: HttpMetrics,
+    pub(crate) log_sizes: LogSizes,
     pub(crate) in_flight: inflight_requests::InFlightRequests,
     pub(crate) webhooks: Webhooks,
     pub(crate) acme: Acme,
@@ -160,17 +166,6 @@ pub struct Shared {
 
 /// A handle on [`Shared`].
 pub type Http = Arc<Shared>;
-
-/// The API, and the console if there is one.
-pub fn router(core: Core, options: Options) -> Router {
-    let console = options.console;
-    let http = shared(core, options);
-    let api = router::api(http.clone());
-    match console {
-        Some(pages) => pages(http, api.clone()).merge(api),
-        None => api,
-    }
-}
 
 impl Shared {
     /// The core that the API serves.
@@ -188,7 +183,8 @@ pub fn connection_of(request: &Extensions) -> Extensions {
     known
 }
 
-fn shared(core: Core, options: Options) -> Http {
+/// Creates the state that all handlers share.
+pub(crate) fn shared(core: Core, options: Options) -> Http {
     Arc::new(Shared {
         confirmations: confirmation::Confirmations::new(core.clone(), options.audit.clone()),
         audit: options.audit,
@@ -197,7 +193,7 @@ fn shared(core: Core, options: Options) -> Http {
         core,
         pin: options.pin,
         cluster: options.cluster,
-        images: options.images.unwrap_or_else(|| resolve::ask(options.registries.clone())),
+        images: options.images.unwrap_or_else(|| image_resolver::ask(options.registries.clone())),
         registries: options.registries,
         resolved_images: ResolvedImages::default(),
         log_relay: LogRelay::default(),
@@ -213,6 +209,7 @@ fn shared(core: Core, options: Options) -> Http {
             options.requests_burst,
         ),
         figures: HttpMetrics::default(),
+        log_sizes: LogSizes::default(),
         in_flight: inflight_requests::InFlightRequests::default(),
         webhooks: options.webhooks,
         acme: options.acme,

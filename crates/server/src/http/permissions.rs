@@ -9,6 +9,7 @@
 //! `nobody_gives_more_than_they_have`: a role can be assigned or removed only by a role with all of its permissions, see
 //! [`covers`].
 
+pub(crate) use crate::roles::to_api;
 use Permission::{
     Arrange, Configure, Deploy, Enlarge, Govern, Guarded, Operate, Own, Read, ReadAccess, ReadLogs,
     ReadServer, Review,
@@ -68,19 +69,6 @@ impl Held for Permission {
 /// Whether the role `giver` may assign or remove the role `given`.
 pub(crate) fn covers(giver: Role, given: Role) -> bool {
     PEOPLE.contains(&given) && Permission::ALL.iter().all(|each| !each.is_of(given) || each.is_of(giver))
-}
-
-/// None for the roles of nodes and join tokens.
-pub(crate) const fn to_api(role: Role) -> Option<TokenRole> {
-    Some(match role {
-        Role::Owner => TokenRole::Owner,
-        Role::Admin => TokenRole::Admin,
-        Role::Operator => TokenRole::Operator,
-        Role::Developer => TokenRole::Developer,
-        Role::Viewer => TokenRole::Viewer,
-        Role::Auditor => TokenRole::Auditor,
-        Role::Join | Role::Node | Role::MemberJoin => return None,
-    })
 }
 
 pub(crate) const fn from_api(role: TokenRole) -> Role {

@@ -2,7 +2,7 @@
 
 use super::{Executed, Http, Versioned};
 use api::{EventSummary, Outcome, Receipt, ResultBody};
-use domain::{Done, Envelope, Event, State};
+use domain::{Done, Envelope, Event, State, Subject};
 use types::{EventId, RequestId, limits};
 
 /// The type of the event that every request causes, whatever else it does.
@@ -76,9 +76,32 @@ fn summary(envelope: &Envelope, cluster: &str) -> EventSummary {
     EventSummary { id: *id, kind: event.kind().to_owned(), subject: subject_id(event, cluster) }
 }
 
+/// The type and id of the subject of an event.
+pub(crate) fn subject(subject: Subject, cluster: &str) -> (&'static str, String) {
+    match subject {
+        Subject::Cluster => ("cluster", cluster.to_owned()),
+        Subject::Org(id) => ("org", id.to_string()),
+        Subject::App(id) => ("app", id.to_string()),
+        Subject::Environment(id) => ("environment", id.to_string()),
+        Subject::Release(id) => ("release", id.to_string()),
+        Subject::Deploy(id) => ("deploy", id.to_string()),
+        Subject::Instance(id) => ("instance", id.to_string()),
+        Subject::Route(id) => ("route", id.to_string()),
+        Subject::Node(id) => ("node", id.to_string()),
+        Subject::Member(id) => ("member", id.to_string()),
+        Subject::Token(id) => ("token", id.to_string()),
+        Subject::Person(id) => ("person", id.to_string()),
+        Subject::Namespace(id) => ("namespace", id.to_string()),
+        Subject::Change(id) => ("change", id.to_string()),
+        Subject::Webhook(id) => ("webhook", id.to_string()),
+        Subject::Secrets(env) => ("secrets", env.to_string()),
+        Subject::Request(id) => ("request", id.to_string()),
+    }
+}
+
 /// The id of what an event is about.
 pub(crate) fn subject_id(event: &Event, cluster: &str) -> String {
-    crate::resources::events::subject(event.subject(), cluster).1
+    subject(event.subject(), cluster).1
 }
 
 /// What a request did to configuration, and the event that `If-Match` names from then on.

@@ -1,9 +1,8 @@
 //! The answers of a server while its damaged log is repaired.
 
 use super::{Listener, layers::error, serve::Transport, serve::serve_with};
-use crate::resources::system;
-use api::{Code, Problem, routes as at};
-use axum::{Router, extract::State, response::Response, routing::get};
+use api::{Code, Live, Problem, routes as at};
+use axum::{Json, Router, extract::State, response::Response, routing::get};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +20,7 @@ pub(crate) async fn serve_meanwhile(
     let begun = stop.run_until_cancelled(async { progress.wait_for(Option::is_some).await.is_ok() }).await;
     if begun == Some(true) {
         let router = Router::new()
-            .route(at::HEALTH_LIVE.path(), get(system::live))
+            .route(at::HEALTH_LIVE.path(), get(|| async { Json(Live { live: true }) }))
             .fallback(unavailable)
             .with_state(progress);
         serve_with(listener, transport, router, stop).await;

@@ -1,7 +1,6 @@
-//! The router: mounts the handlers of [`crate::resources`], each for its operation.
+//! The router: mounts handlers, each for its operation.
 
 use super::{Http, layers};
-use crate::resources::HANDLERS;
 use api::operation::Operation;
 use axum::{
     Router,
@@ -11,10 +10,13 @@ use axum::{
     routing::{MethodFilter, MethodRouter, on},
 };
 
+/// The handler of each operation.
+pub(crate) type Handlers = api::routes::Each<fn(MethodFilter) -> MethodRouter<Http>>;
+
 /// All operations of the API with everything that a request passes on its way.
-pub(crate) fn api(http: Http) -> Router {
+pub(crate) fn api(http: Http, handlers: Handlers) -> Router {
     let mut router = Router::new();
-    for (operation, handler) in HANDLERS.into_pairs() {
+    for (operation, handler) in handlers.into_pairs() {
         let method = operation.method.parse::<Method>().ok().and_then(|method| method.try_into().ok());
         router = router.route(operation.path, handler(method.expect("a method that routes know")));
     }
@@ -28,7 +30,7 @@ pub(crate) fn api(http: Http) -> Router {
 macro_rules! handlers {
     ($($operation:ident: $mount:ident($handler:path),)*) => {
         /// The handler of each operation.
-        pub(crate) const HANDLERS: api::routes::Each<fn(MethodFilter) -> MethodRouter<Http>> =
+        pub(crate) const HANDLERS: $crate::http::router::Handlers =
             api::routes::Each { $($operation: |method| $mount(method, api::routes::$operation, $handler),)* };
     };
 }

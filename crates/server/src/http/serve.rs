@@ -10,8 +10,8 @@ use super::{
     listener::{Accepted, Listener},
     write_timeout::WriteTimeout,
 };
+use crate::http::sessions::{Encrypted, Peer};
 use crate::peer::ApiCertificates;
-use crate::resources::sessions::{Encrypted, Peer};
 use api::{Code, Problem};
 use axum::{
     Router,

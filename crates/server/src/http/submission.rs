@@ -9,8 +9,8 @@ use super::{
     inflight_requests::InFlight, layers::authorization, receipt, refused,
 };
 use crate::{
+    cluster::clocks,
     core::{Answer, sequencer::Proposal},
-    resources::cluster::clocks,
 };
 use api::{Code, Outcome, Problem, Receipt, routes};
 use axum::http::{HeaderMap, header};

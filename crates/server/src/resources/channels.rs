@@ -1,6 +1,7 @@
 //! Notification channels: create, list, test, delete. What they are sent is made with the messages of webhooks.
 
 use crate::http::{Caller, FromPath, GuardedAction, PathParams, Read, Result, Shown, Write, missing};
+use crate::webhooks::channel_context;
 use api::{ActRequest, ChannelKind, ChannelRequest, ChannelRow, Code, Page, Problem};
 use domain::{
     Command, State,
@@ -51,7 +52,8 @@ pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<C
         let detail = format!("nothing can be sent to the URL: {why}");
         Problem::new(Code::InvalidRequest, detail).with_path("secret_url")
     })?;
-    let target = http.core.encrypt_password((org, &place(&name)), url).await.map_err(Problem::from)?;
+    let target =
+        http.core.encrypt_password((org, &channel_context(&name)), url).await.map_err(Problem::from)?;
     let kind = match kind {
         ChannelKind::Webhook => webhooks::ChannelKind::Webhook,
         ChannelKind::Slack => webhooks::ChannelKind::Slack,
@@ -90,9 +92,4 @@ pub(crate) async fn delete(
     };
     let command = move |confirmed| Command::Webhook(WebhookCommand::DeleteChannel { webhook, confirmed });
     Ok(GuardedAction::new(format!("channels delete {name}"), Ok(shown), command))
-}
-
-/// What the URL of a channel is encrypted for. No registry has a name with a space.
-pub(crate) fn place(name: &Name) -> String {
-    format!("notification channel {name}")
 }

@@ -110,7 +110,7 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
     };
     let is_latest = state.envs.get(&deploy.env).is_some_and(|env| env.latest == Some(id));
     let reason = match &deploy.failure {
-        Some(failure) => Some(failure_text(failure)),
+        Some(failure) => Some(failure.description()),
         None if deploy.state.is_active() && is_latest => {
             let lines = plan::explain(state, deploy.env, observed, *now);
             lines.into_iter().find(|line| line.subject == "deploy").map(|line| line.why)
@@ -148,19 +148,6 @@ fn crashes(deploy: &Deploy) -> String {
     let last = last.map_or_else(String::new, |last| format!(", last {}: {}", last.reason, last.detail));
     let times = if deploy.crashes == 1 { "once".to_owned() } else { format!("{} times", deploy.crashes) };
     format!("it succeeded, but an instance has ended by itself {times} since{last}")
-}
-
-/// Why a deploy failed, as users read it.
-pub(crate) fn failure_text(failure: &DeployFailure) -> String {
-    match failure {
-        DeployFailure::Attempts { reason, detail } if detail.is_empty() => {
-            format!("its instances failed: {reason}")
-        }
-        DeployFailure::Attempts { reason, detail } => format!("its instances failed: {reason}: {detail}"),
-        DeployFailure::Deadline { waiting } => format!("it was not done in time: {waiting}"),
-        DeployFailure::Superseded { by } => format!("deploy {by} took its place"),
-        DeployFailure::Deleted => "its environment was deleted".to_owned(),
-    }
 }
 
 /// What has happened and what comes next.

@@ -2,10 +2,9 @@
 //!
 //! `gapless_order`: both have every event that the caller may see, in order, once. The id of an event is the cursor.
 
-use super::requests;
 use crate::http::{
-    ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused,
-    streams,
+    ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned,
+    receipt::subject, refused, request_visibility::principal_org, streams,
 };
 use api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
 use axum::{
@@ -181,7 +180,7 @@ fn owner_of(state: &Decided, envelope: &Envelope) -> Belongs {
             return state.people.get(&id).map_or(Belongs::Forgotten, |person| Belongs::Access(person.org));
         }
         Subject::Request(_) => match envelope.event {
-            Event::RequestDecided { principal, .. } => match requests::principal_org(state, principal) {
+            Event::RequestDecided { principal, .. } => match principal_org(state, principal) {
                 Some(org) => Some(org),
                 None => return Belongs::ToServer,
             },
@@ -219,29 +218,6 @@ fn owner_of(state: &Decided, envelope: &Envelope) -> Belongs {
         }),
     };
     org.map_or(Belongs::Forgotten, Belongs::To)
-}
-
-/// The type and id of the subject of an event.
-pub(crate) fn subject(subject: Subject, cluster: &str) -> (&'static str, String) {
-    match subject {
-        Subject::Cluster => ("cluster", cluster.to_owned()),
-        Subject::Org(id) => ("org", id.to_string()),
-        Subject::App(id) => ("app", id.to_string()),
-        Subject::Environment(id) => ("environment", id.to_string()),
-        Subject::Release(id) => ("release", id.to_string()),
-        Subject::Deploy(id) => ("deploy", id.to_string()),
-        Subject::Instance(id) => ("instance", id.to_string()),
-        Subject::Route(id) => ("route", id.to_string()),
-        Subject::Node(id) => ("node", id.to_string()),
-        Subject::Member(id) => ("member", id.to_string()),
-        Subject::Token(id) => ("token", id.to_string()),
-        Subject::Person(id) => ("person", id.to_string()),
-        Subject::Namespace(id) => ("namespace", id.to_string()),
-        Subject::Change(id) => ("change", id.to_string()),
-        Subject::Webhook(id) => ("webhook", id.to_string()),
-        Subject::Secrets(env) => ("secrets", env.to_string()),
-        Subject::Request(id) => ("request", id.to_string()),
-    }
 }
 
 /// Whether a caller may see the text of a verdict, which may name users and tokens.

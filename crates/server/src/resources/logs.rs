@@ -29,93 +29,12 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole};
 
 /// The default number of lines that are sent first.
 const TAIL: u32 = 100;
-
-/// Open asks, and connected agents.
-#[derive(Default)]
-pub(crate) struct LogRelay {
-    next: AtomicU64,
-    open: Mutex<BTreeMap<u64, Open>>,
-    agents: Mutex<BTreeMap<NodeId, mpsc::Sender<LogsAsk>>>,
-}
-
-/// An ask without an answer.
-struct Open {
-    node: NodeId,
-    begun: oneshot::Sender<()>,
-    pieces: mpsc::Sender<Bytes>,
-}
-
-/// The asks for the agent of a node.
-pub(crate) struct LogRequests(mpsc::Receiver<LogsAsk>);
-
-impl LogRequests {
-    /// The next ask; none if a newer stream of the same node has replaced this one.
-    pub(crate) async fn next(&mut self) -> Option<LogsAsk> {
-        self.0.recv().await
-    }
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().expect("no thread panics while it holds this")
-}
-
-impl LogRelay {
-    /// Directs the asks for a node to a new stream.
-    pub(crate) fn attend(&self, node: NodeId) -> LogRequests {
-        let (wish, wishes) = mpsc::channel(limits::ASKS_PER_NODE);
-        lock(&self.agents).insert(node, wish);
-        LogRequests(wishes)
-    }
-
-    /// The number of connected agents.
-    pub(crate) fn attended(&self) -> usize {
-        lock(&self.agents).values().filter(|agent| !agent.is_closed()).count()
-    }
-
-    fn tell(&self, node: NodeId, ask: LogsAsk) -> std::result::Result<(), &'static str> {
-        let mut agents = lock(&self.agents);
-        match agents.get(&node).map(|agent| agent.try_send(ask)) {
-            Some(Ok(())) => Ok(()),
-            Some(Err(mpsc::error::TrySendError::Full(_))) => Err("has more asks waiting than it takes"),
-            Some(Err(mpsc::error::TrySendError::Closed(_))) => {
-                agents.remove(&node);
-                Err("is not connected")
-            }
-            None => Err("is not connected"),
-        }
-    }
-
-    /// Removes an ask for this node.
-    fn take(&self, ask: u64, node: NodeId) -> Option<Open> {
-        let mut open = lock(&self.open);
-        if open.get(&ask)?.node != node {
-            return None;
-        }
-        open.remove(&ask)
-    }
-}
-
-/// Removes an ask if its client disconnects before the answer begins.
-struct RemoveOnDrop<'a>(&'a LogRelay, u64);
-
-impl Drop for RemoveOnDrop<'_> {
-    fn drop(&mut self) {
-        lock(&self.0.open).remove(&self.1);
-    }
-}
 
 /// `GET …/instances/{id}/logs`
 pub(crate) async fn logs(
@@ -174,9 +93,7 @@ async fn put(
 ) -> std::result::Result<mpsc::Receiver<Bytes>, NoAnswer> {
     let (begun, begins) = oneshot::channel();
     let (pieces, read) = mpsc::channel(limits::ASK_PIECES);
-    let ask = http.log_relay.next.fetch_add(1, Ordering::Relaxed) + 1;
-    lock(&http.log_relay.open).insert(ask, Open { node, begun, pieces });
-    let _withdraw = RemoveOnDrop(&http.log_relay, ask);
+    let (ask, _withdraw) = http.log_relay.register(node, begun, pieces);
     http.log_relay.tell(node, LogsAsk { ask, ..wish }).map_err(NoAnswer::NotConnected)?;
     tokio::select! {
         begun = begins => begun.map_err(|_| NoAnswer::Silent("gave no answer".into()))?,

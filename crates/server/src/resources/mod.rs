@@ -2,40 +2,38 @@
 
 mod apply;
 mod apps;
-pub(crate) mod audit;
+mod audit;
 mod backups;
 pub(crate) mod certificates;
 mod channels;
-pub(crate) mod cluster;
-pub(crate) mod config;
+mod cluster;
+mod config;
 mod deploys;
 mod environments;
-pub(crate) mod events;
-pub(crate) mod images;
+mod events;
+mod images;
 mod instances;
-pub(crate) mod logs;
-pub(crate) mod metrics;
+mod logs;
+mod metrics;
 mod nodes;
 mod registries;
 mod releases;
-pub(crate) mod requests;
+mod requests;
 mod routes;
 mod secrets;
-pub(crate) mod sessions;
-pub(crate) mod system;
+mod sessions;
+mod system;
 mod tokens;
-pub(crate) mod users;
-pub(crate) mod webhooks;
+mod users;
+mod webhooks;
 
 use crate::http::{
-    Http,
     guarded_action::guarded,
     openapi,
     read::read,
     router::{custom, handlers},
     write::write,
 };
-use axum::routing::{MethodFilter, MethodRouter};
 
 handlers! {
     APPLY: custom(apply::apply),

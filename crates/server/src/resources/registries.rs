@@ -1,7 +1,8 @@
 //! Logins at registries. A registry is asked whether it accepts a login before the login is encrypted and stored. The
 //! password is given only to nodes that run an instance of the org with an image from there.
 
-use super::{images::resolve, secrets::name_of};
+use super::secrets::name_of;
+use crate::http::image_resolver;
 use crate::http::{
     Caller, Http, Query, RawRequest, Read, Result, Versioned, Write, layers::forwarding, missing, refused,
 };
@@ -40,9 +41,9 @@ pub(crate) async fn log_in(write: Write<RegistryLoginRequest>, org: OrgId) -> Re
         return Err(refused(Code::InvalidValue, why));
     }
     let credential = Credential { username: username.clone(), secret };
-    let standing = resolve::standing(http, &write.caller, &registry);
+    let standing = image_resolver::standing(http, &write.caller, &registry);
     let checked = http.registries.check(&registry, credential, standing).await;
-    checked.map_err(|error| resolve::problem(&error))?;
+    checked.map_err(|error| image_resolver::problem(&error))?;
     let sealed = http.core.encrypt_password((org, &registry), password.reveal()).await;
     let (sealed, registry, username) = (sealed.map_err(Problem::from)?, registry.into(), username.into());
     Ok(Command::Registry(RegistryCommand::LogIn { org, registry, username, sealed }))

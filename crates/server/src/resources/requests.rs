@@ -2,13 +2,13 @@
 
 use super::audit;
 use crate::http::{
-    ApiError, Caller, Http, Path, Permission, Principal, Read, Result, Versioned, missing, refused,
-    submission,
+    ApiError, Caller, Http, Path, Permission, Read, Result, Versioned, missing, refused,
+    request_visibility::is_visible, submission,
 };
 use api::{Code, Outcome, Problem, RequestState, RequestVerdict};
 use axum::extract::State;
-use domain::{Actor, Command, RequestCommand, State as Decided, Verdict, state::Decided as Decision};
-use types::{OrgId, RequestId, Timestamp, limits};
+use domain::{Command, RequestCommand, State as Decided, Verdict};
+use types::{RequestId, Timestamp, limits};
 
 /// `GET /v1/requests/{id}`
 pub(crate) async fn show(read: Read, (): ()) -> Result<RequestState> {
@@ -54,37 +54,6 @@ fn known(state: &Decided, caller: &Caller, id: RequestId, now: Timestamp) -> Req
         Verdict::Voided => (RequestVerdict::Voided, Some("voided: it may never run".to_owned()), None),
     };
     RequestState { event: Some(decided.event), at: Some(decided.at), reason, code, ..nothing(verdict, true) }
-}
-
-/// Whether a caller may see the verdict of a request. Without a caller, for example at the enrolment of a node, requests
-/// without an org are visible.
-pub(crate) fn is_visible(state: &Decided, caller: Option<&Caller>, decided: &Decision) -> bool {
-    match caller.map(|caller| caller.who) {
-        Some(Principal::Person { org, .. }) => {
-            principal_org(state, decided.principal) == Some(org)
-                || belongs_to_server(state, decided.principal)
-        }
-        Some(Principal::Node(_)) => false,
-        None => belongs_to_server(state, decided.principal),
-    }
-}
-
-/// The org of the principal.
-pub(crate) fn principal_org(state: &Decided, principal: Actor) -> Option<OrgId> {
-    match principal {
-        Actor::Token(token) => state.tokens.get(&token)?.org,
-        Actor::Person(person) => Some(state.people.get(&person)?.org),
-        Actor::System | Actor::Node(_) => None,
-    }
-}
-
-/// Requests of nodes and join tokens have no org. All users may see them.
-fn belongs_to_server(state: &Decided, principal: Actor) -> bool {
-    match principal {
-        Actor::System | Actor::Node(_) => true,
-        Actor::Person(_) => false,
-        Actor::Token(token) => state.tokens.get(&token).is_some_and(|token| token.org.is_none()),
-    }
 }
 
 /// `POST /v1/requests/{id}/void`

@@ -1,7 +1,6 @@
 //! Views, health, version, and who the caller is.
 
-use super::cluster::clocks;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, clocks};
 use crate::http::{
     Credential, Http, Path, Principal, Read, Result, Versioned, missing, permissions, refused,
 };

@@ -11,7 +11,6 @@ mod rollouts;
 mod schema;
 
 pub use review::{approvals, can_approve};
-pub(super) use schema::broken_by;
 
 use super::{ConfigCommand, ConfigEvent, ConfigRefusal, Who};
 use crate::{

@@ -23,6 +23,17 @@ pub(crate) struct Broken {
     pub(crate) why: String,
 }
 
+impl Content {
+    /// What a schema would break.
+    pub fn of_schema(state: &State, id: NamespaceId, schema: &Schema) -> Self {
+        let mut content = Self::default();
+        broken_by(&state.config, id, schema)
+            .into_iter()
+            .for_each(|broken| content.add(broken.place, broken.why));
+        content
+    }
+}
+
 /// Sets a namespace's schema, or removes it so that the inherited one applies.
 pub(super) fn set(
     state: &State,
@@ -69,7 +80,7 @@ fn listed(broken: &[Broken]) -> String {
 
 /// The violations that a schema would have in the namespace, including inherited values, and in its descendants.
 /// Limited to what one response lists, plus a last entry that says there are more.
-pub(crate) fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Broken> {
+fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Broken> {
     let mut broken = Vec::new();
     let (mut left, mut work, mut looked) = (limits::CONFIG_SCHEMA_VALUES, 0, 0);
     let mut waiting = vec![namespace];

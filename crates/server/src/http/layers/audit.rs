@@ -9,12 +9,12 @@ use crate::{
     cluster::Forwarded,
 };
 use crate::{
+    http::sessions::Peer,
     http::{
         Http,
         extract::{is_raw, request_id},
         response::PendingProblem,
     },
-    resources::sessions::Peer,
 };
 use api::{
     Code, Outcome, Problem,

@@ -5,13 +5,13 @@
 use super::{audit, error, forwarding};
 use crate::secret::Secret;
 use crate::{
+    http::sessions,
     http::{
         ApiError, Http, Permission, Result, Shared, inflight_requests, missing,
         permissions::{self, Held as _},
         refused,
         response::PendingProblem,
     },
-    resources::sessions,
 };
 use api::{
     Code,

@@ -2,7 +2,7 @@
 
 use crate::{
     http::response::{ApiError, Result},
-    resources::sessions::devices::Device,
+    http::sessions::devices::Device,
 };
 use api::{Code, Problem};
 use domain::Actor;

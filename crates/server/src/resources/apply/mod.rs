@@ -2,7 +2,8 @@
 
 pub(crate) mod diff;
 
-use super::{images::resolve, routes::ports};
+use super::routes::ports;
+use crate::http::image_resolver;
 use crate::http::{Caller, Http, Path, Query, RawRequest, Result, Versioned, refused, submission, write};
 use api::{ApplyRequest, Code, PlanAnswer, PlanQuery, Problem};
 use axum::{
@@ -33,7 +34,7 @@ pub(crate) async fn apply(
         let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
         submission.precondition.check(version)?;
         let wanted = (org, request.manifest.image.reference.as_str());
-        let image = resolve::resolve(&http, &caller, wanted, request.digest.clone()).await?;
+        let image = image_resolver::resolve(&http, &caller, wanted, request.digest.clone()).await?;
         Ok(command(&http, org, request, image).await)
     });
     Ok(receipt.await?.into_response())
@@ -53,7 +54,7 @@ async fn plan(
     request: ApplyRequest,
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
-    let image = resolve::resolve(http, caller, (org, &request.manifest.image.reference), None).await?;
+    let image = image_resolver::resolve(http, caller, (org, &request.manifest.image.reference), None).await?;
     let (state, ports) = ports::for_manifest(http, &request.manifest).await;
     let mut ports = Ports { confirmed: request.take_ports.clone(), ..ports };
     let refusals = ports.refusals(&state, caller.actor(), &request.manifest);

@@ -1,6 +1,7 @@
 use super::*;
+use crate::audit::Mirrors;
 use api::{AuditRequest, AuditType, Outcome};
-use types::Epoch;
+use types::{Epoch, Timestamp};
 
 const ONE: NodeId = NodeId::from_u128(1);
 const TWO: NodeId = NodeId::from_u128(2);

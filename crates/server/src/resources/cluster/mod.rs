@@ -4,7 +4,6 @@
 //! leader, the current leader, or the server to be fenced. Other servers forward the request, once.
 
 pub(crate) mod adopt;
-pub(crate) mod clocks;
 mod leadership;
 pub(crate) mod promote;
 pub(crate) mod remove;
@@ -19,7 +18,7 @@ use crate::http::{
     ApiError, Caller, Http, RawRequest, Read, Result, Versioned, layers::forwarding, missing, refused, write,
 };
 use crate::{
-    cluster::{Cluster, HttpRequest, Invitation, MemberReport},
+    cluster::{Cluster, HttpRequest, Invitation, MemberReport, clocks},
     secret::Secret,
 };
 use api::{

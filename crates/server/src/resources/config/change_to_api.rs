@@ -3,7 +3,7 @@
 //! Revision, hash and differences, which approvals refer to, come from the same copy of the view. The state may be
 //! newer and adds only other fields.
 
-use super::{
+use crate::config::{
     history::{HistoryError, read_values},
     to_api::{by_whom, put, row},
 };

@@ -3,7 +3,7 @@
 //! In JSON, YAML and TOML slashes in keys become nested objects: `db/pool` is `pool` in `db`. In dotenv `db/pool` is
 //! `DB_POOL`. If two keys collide, the error names them.
 
-use super::to_api;
+use crate::config::to_api;
 use crate::http::response::{ApiError, refused};
 use api::{Code, Problem};
 use axum::http::{HeaderMap, header};

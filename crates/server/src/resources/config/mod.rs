@@ -1,24 +1,22 @@
 //! The API of configuration: namespaces, values, schemas, history, and reviewed changes.
 //!
-//! Paths contain a namespace as one segment with encoded slashes. Decisions are made in the domain; `to_api` and
+//! Paths contain a namespace as one segment with encoded slashes. Decisions are made in the domain; `crate::config::to_api` and
 //! `from_api` convert between both.
 
-pub(crate) mod change_feed;
 mod change_to_api;
 pub(crate) mod changes;
 mod documents;
 mod from_api;
-mod history;
 pub(crate) mod namespaces;
 mod next_steps;
 pub(crate) mod releases;
 pub(crate) mod rollouts;
 pub(crate) mod schema;
 pub(crate) mod search;
-pub(crate) mod to_api;
 pub(crate) mod values;
 pub(crate) mod watch;
 
+use crate::config::history::History;
 use crate::http::{
     ApiError, Caller, FromPath, Http, PathParams, Precondition, Result, Versioned, missing, read, refused,
 };
@@ -29,7 +27,6 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use domain::{State as Decided, config::Expect, state::Namespace};
-use history::History;
 use std::sync::Arc;
 use types::{ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, limits};
 

@@ -1,15 +1,15 @@
 //! History of a namespace: versions of keys, releases, comparisons and rollbacks.
 //!
-//! The view knows the versions; values are read from the log, see `super::history`.
+//! The view knows the versions; values are read from the log, see `crate::config::history`.
 
-use super::history::{ClientStages, HistoricView, History, HistoryError, Version, VersionedValue};
-use super::to_api;
 use super::{
     NamespaceRef, documents, key, newest_first, rollouts, unconditional,
     values::{ValueFilter, document_too_large},
     watch::view_quarantined,
     with_history,
 };
+use crate::config::history::{ClientStages, HistoricView, History, HistoryError, Version, VersionedValue};
+use crate::config::to_api;
 use crate::http::{ApiError, Http, Read, Result, Write, missing, refused};
 use api::{
     Code, CompareQuery, ComparedRow, ConfigRollbackRequest, Page, Problem, PublicationRow, ValueQuery,

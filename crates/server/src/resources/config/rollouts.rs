@@ -1,11 +1,11 @@
 //! Staged releases and their clients.
 
-use super::to_api::by_whom;
 use super::{
     NamespaceRef, expected_change, unconditional,
     values::{convert_edits, with_conditions},
     watch::as_client,
 };
+use crate::config::to_api::by_whom;
 use crate::{
     heartbeats::ReportError,
     http::{

@@ -1,10 +1,10 @@
 //! Search for values in all namespaces of an org, without inherited ones.
 
-use super::to_api::row;
 use super::{
     no_cursor,
     values::{PageBuilder, ValueFilter},
 };
+use crate::config::to_api::row;
 use crate::http::{Read, Result};
 use api::{Page, SearchQuery, ValueRow, ValuesQuery};
 use domain::{State as Decided, state::Reader};

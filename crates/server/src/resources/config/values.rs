@@ -1,7 +1,6 @@
 //! Values: reading single ones, pages and documents, and writing.
 
 use super::from_api;
-use super::to_api::{row, row_of};
 use super::{
     NamespaceRef,
     documents::{self, Representation, negotiate},
@@ -9,6 +8,7 @@ use super::{
     releases::{self, PastValues},
     unconditional, with_etag, with_vary,
 };
+use crate::config::to_api::{row, row_of};
 use crate::http::{
     ApiError, Caller, FromPath, Http, Path, PathParams, Precondition, Query, RawRequest, Read, Result,
     Versioned, Write, missing, read, refused, write,

@@ -6,7 +6,7 @@
 //! A member without a connection to the leader would be silent. So it returns what it knows, with its age, and ends
 //! the wait so that the client can try another member.
 
-use super::change_feed::{FeedEnded, Message, Position, Watch};
+use crate::config::change_feed::{FeedEnded, Message, Position, Watch};
 use crate::http::{
     ApiError, Caller, Http, Path, Query, Result,
     layers::forwarding,

@@ -6,10 +6,9 @@ use super::{
     apply::{self, diff},
     apps::AppRef,
     deploys::{self, Snapshot},
-    images::resolve,
     routes::ports,
 };
-use crate::http::{Caller, FromPath, PathParams, Read, Result, Write, missing, refused};
+use crate::http::{Caller, FromPath, PathParams, Read, Result, Write, image_resolver, missing, refused};
 use api::{
     ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest,
     RollbackRequest, ScaleRequest,
@@ -127,7 +126,7 @@ fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId>
 /// `POST …/deploy`
 pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> Result<Command> {
     let DeployRequest { image } = write.body;
-    let pinned = resolve::resolve(&write.http, &write.caller, (env.org, &image), None).await?;
+    let pinned = image_resolver::resolve(&write.http, &write.caller, (env.org, &image), None).await?;
     // The environment may have changed while the registry was asked.
     let state = write.http.core.state();
     let env = EnvironmentRef::find(&state, &write.caller, &write.path)?;

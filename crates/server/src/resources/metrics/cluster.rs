@@ -1,26 +1,15 @@
 //! Authority, members and disk: the metrics behind `holdfast cluster status`.
 
 use super::Page;
-use crate::{cluster::Cluster, http::Shared};
-use parking_lot::Mutex;
-use std::{
-    path::{Path, PathBuf},
-    sync::atomic::Ordering::Relaxed,
-    time::Duration,
+use crate::{
+    cluster::{Cluster, log_sizes::PARTS},
+    http::Shared,
 };
-use tokio::time::Instant;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use types::limits;
 
 /// The roles of a member in consensus.
 const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "stopped"];
-/// Directories of the log; others are counted as `other`.
-const PARTS: [&str; 6] = ["segments", "archive", "snapshots", "aside", "quarantine", "other"];
-/// Maximum depth of directories in a log.
-const DEPTH: usize = 4;
-
-/// Bytes by directory of [`PARTS`], with the time of the measurement.
-#[derive(Default)]
-pub(crate) struct Sizes(Mutex<Option<(Instant, [u64; PARTS.len()])>>);
 
 pub(crate) fn authority(http: &Shared, page: &mut Page) {
     let (head, leads) = (http.core.head(), http.core.leads());
@@ -120,39 +109,7 @@ pub(crate) fn disk(http: &Shared, page: &mut Page) {
         page.gauge("snapshot_event", "The event that the newest snapshot reflects.", event);
         page.gauge("snapshot_age_seconds", "Since the newest snapshot was made.", age);
     }
-    let sizes = http.figures.sizes.of(&dir);
+    let sizes = http.log_sizes.of(&dir);
     let parts = PARTS.iter().copied().zip(sizes);
     page.by(("log_bytes", "gauge", "Bytes that the log takes on its disk."), "part", parts);
-}
-
-impl Sizes {
-    /// The sizes below a directory, at most [`limits::METRICS_FILES_EVERY`] old. Blocks.
-    fn of(&self, dir: &Path) -> [u64; PARTS.len()] {
-        let mut known = self.0.lock();
-        let every = Duration::from(limits::METRICS_FILES_EVERY);
-        if let Some((at, sizes)) = *known
-            && at.elapsed() < every
-        {
-            return sizes;
-        }
-        let mut sizes = [0; PARTS.len()];
-        add(&mut sizes, dir.to_owned(), None, DEPTH);
-        *known = Some((Instant::now(), sizes));
-        sizes
-    }
-}
-
-/// Adds up file sizes below a directory; files that disappear meanwhile are skipped.
-fn add(sizes: &mut [u64; PARTS.len()], dir: PathBuf, part: Option<usize>, depth: usize) {
-    let Ok(entries) = std::fs::read_dir(dir) else { return };
-    for entry in entries.flatten() {
-        let Ok(kind) = entry.metadata() else { continue };
-        if kind.is_dir() && depth > 0 {
-            let name = entry.file_name();
-            let named = PARTS.iter().position(|part| name.to_str() == Some(part));
-            add(sizes, entry.path(), part.or(named).or(Some(PARTS.len() - 1)), depth - 1);
-        } else if kind.is_file() {
-            sizes[part.unwrap_or(0)] += kind.len();
-        }
-    }
 }

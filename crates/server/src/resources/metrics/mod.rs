@@ -10,42 +10,12 @@ use crate::http::{ApiError, Http, Shared, refused};
 use api::Code;
 use axum::{
     extract::State,
-    http::{HeaderValue, Method, StatusCode, header},
+    http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
 use domain::{BackupStep, view};
-use parking_lot::Mutex;
-use rt::metrics::{CONTENT_TYPE, Histogram, Page};
-use std::{collections::BTreeMap, time::Duration};
+use rt::metrics::{CONTENT_TYPE, Page};
 use types::{Timestamp, limits};
-
-/// Requests by method, route and status.
-#[derive(Default)]
-pub(crate) struct HttpMetrics {
-    requests: Mutex<BTreeMap<(&'static str, &'static str, u16), u64>>,
-    took: Histogram,
-    sizes: cluster::Sizes,
-}
-
-impl HttpMetrics {
-    /// Records the duration of a request; streams are not recorded.
-    pub(crate) fn observe(&self, time: Duration) {
-        self.took.observe(time);
-    }
-
-    /// Counts a response. Unknown paths are counted together.
-    pub(crate) fn count(&self, method: &Method, path: Option<&'static str>, status: StatusCode) {
-        let method = match *method {
-            Method::GET | Method::HEAD => "GET",
-            Method::POST => "POST",
-            Method::PUT => "PUT",
-            Method::DELETE => "DELETE",
-            _ => "other",
-        };
-        let key = (method, path.unwrap_or("none"), status.as_u16());
-        *self.requests.lock().entry(key).or_insert(0) += 1;
-    }
-}
 
 /// `GET /metrics`
 pub(crate) async fn show(State(http): State<Http>) -> Result<Response, ApiError> {

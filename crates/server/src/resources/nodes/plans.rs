@@ -4,8 +4,10 @@
 
 use crate::{
     heartbeats::LogRef,
-    http::{Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused, streams},
-    resources::logs::LogRequests,
+    http::{
+        Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned, log_relay::LogRequests,
+        refused, streams,
+    },
 };
 use api::{Code, NodeStreamQuery};
 use axum::{

@@ -1,10 +1,7 @@
 //! The content of a message: what happened, where, and who did it; never values, review texts or secrets.
 
-use super::Key;
-use crate::{
-    core::Core,
-    resources::{channels, config::to_api::by_whom, deploys},
-};
+use super::{Key, channel_context};
+use crate::{config::to_api::by_whom, core::Core};
 use api::{ChannelMessage, WebhookMessage, routes};
 use domain::{
     BackupNote, Envelope, Event, State, author_of,
@@ -137,7 +134,7 @@ async fn of_channel(
     channel: &Channel,
     envelope: &Envelope,
 ) -> Result<(String, Vec<u8>), String> {
-    let url = core.decrypt_password((webhook.org, &channels::place(&webhook.name)), &channel.target).await;
+    let url = core.decrypt_password((webhook.org, &channel_context(&webhook.name)), &channel.target).await;
     let (alert, text) = text(core, &envelope.event);
     let body = match channel.kind {
         webhooks::ChannelKind::Slack => serde_json::to_vec(&serde_json::json!({ "text": text })),
@@ -157,7 +154,7 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
         Event::DeployFailed { deploy, failure } => {
             let env = core.with_views(|views| Some(views.deploys().deploys.get(deploy)?.env));
             let place = env.map_or_else(|| deploy.to_string(), |env| state.env_label(env));
-            ("deploy.failed", format!("Deploy of {place} failed: {}", deploys::failure_text(failure)))
+            ("deploy.failed", format!("Deploy of {place} failed: {}", failure.description()))
         }
         Event::BackupNoted { note: BackupNote::Failed { step, why } } => {
             ("backup.failed", format!("Backups of cluster {} fail ({}): {why}", state.cluster, step.as_str()))

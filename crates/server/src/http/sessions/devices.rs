@@ -8,7 +8,7 @@
 //! without storing it.
 
 use super::CookieName;
-use crate::{http::Shared, resources::sessions};
+use crate::{http::Shared, http::sessions};
 use axum::http::{Extensions, HeaderMap, HeaderValue};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

@@ -3,7 +3,7 @@
 //! A provider names the URLs of its endpoints. The configured host is allowed; others must pass the egress policy, so
 //! that a compromised provider cannot reach the internal network. Redirects, retries and proxies are not used.
 
-use crate::resources::sessions::providers::is_loopback;
+use crate::http::sessions::providers::is_loopback;
 use egress::{Client, Policy, Refused, whole};
 use reqwest::{
     Method, RequestBuilder, StatusCode, Url,

@@ -1,14 +1,12 @@
 //! Webhooks: create, list, rotate the key, test, delete.
 
-pub mod sender;
-
 use crate::http::{
     Caller, FromPath, Http, PathParams, RawRequest, Read, Result, Versioned, Write, missing, write,
 };
+use crate::webhooks::Key;
 use api::{Code, DeliveryRow, DeliveryState, Page, Problem, Receipt, WebhookRequest, WebhookRow};
 use axum::extract::State;
 use domain::{Command, State as Decided, state::Webhook, webhooks::WebhookCommand};
-use sender::Key;
 use std::sync::Arc;
 use types::{Name, OrgId, WebhookId};
 

@@ -1,7 +1,7 @@
 //! Computes the changes of a namespace after a position from the log alone, so every member returns the same, and a
 //! watch can continue at any of them.
 
-use crate::resources::config::history::{ClientStages, History, HistoryError, Version};
+use crate::config::history::{ClientStages, History, HistoryError, Version};
 use api::ConfigNews;
 use domain::view::NamespaceRow;
 use types::{ConfigKey, EventId, NamespaceId, limits};

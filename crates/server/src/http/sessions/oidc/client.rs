@@ -9,7 +9,7 @@ use super::{
 use crate::http::response::{ApiError, Result};
 use crate::{
     http::Shared,
-    resources::sessions::{devices::Device, providers::Provider},
+    http::sessions::{devices::Device, providers::Provider},
 };
 use api::{Code, Problem};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};

@@ -19,8 +19,8 @@ mod pending;
 use super::{CookieName, devices::Device, providers::Settings};
 use crate::{
     audit::{self, AuditedAttempt, Ended, Note},
+    http::sessions,
     http::{ApiError, Http, Result, layers::audit::kind, missing},
-    resources::sessions,
     secret::Secret,
 };
 use api::{AuditRequest, Code, Outcome, Problem};

@@ -1,7 +1,5 @@
 //! Images on the disks of nodes, and what each is needed for.
 
-pub(crate) mod resolve;
-
 use crate::http::{Read, Result};
 use api::{ImageNeed, ImageRow, NodeImages, Page};
 use domain::node_plans::node_plan;

@@ -23,9 +23,9 @@ pub(crate) mod devices;
 pub(crate) mod oidc;
 pub mod providers;
 
-use super::users::password::Lane;
+use super::password::Lane;
 use crate::http::{
-    ApiError, Caller, Http, RawRequest, Result, Shared, Versioned,
+    ApiError, Caller, Http, Result, Shared,
     layers::{
         audit::Attempt,
         authorization::{self, Credential, Principal},
@@ -39,9 +39,8 @@ use api::{
     routes,
 };
 use axum::{
-    extract::{Request, State},
+    extract::Request,
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, header, request::Parts},
-    response::{IntoResponse, Response},
 };
 use devices::Device;
 use domain::{
@@ -444,30 +443,6 @@ pub(crate) fn is_encrypted(connection: &Extensions) -> bool {
 fn cookie(secret: &str, encrypted: bool) -> HeaderValue {
     let life = if secret.is_empty() { DurationMs::from_ms(0) } else { limits::SESSION_LIFE };
     COOKIE.set(secret, life, encrypted)
-}
-
-/// `POST /v1/login`. Pages of other sites may not log a user in.
-pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Result<Response> {
-    let headers = &request.parts.headers;
-    if headers.contains_key(header::ORIGIN) || headers.contains_key(SEC_FETCH_SITE) {
-        check_origin(headers)?;
-    }
-    let asked: LoginRequest = request.json()?;
-    let NewSession { cookies, answer } = open(&http, &asked, &request.parts).await?;
-    let mut response = Versioned::new(http.core.state().head, answer).into_response();
-    for cookie in cookies {
-        response.headers_mut().append(header::SET_COOKIE, cookie);
-    }
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
-}
-
-/// `POST /v1/logout`
-pub(crate) async fn logout(State(http): State<Http>, caller: Caller, request: RawRequest) -> Response {
-    let cookie = close(&http, &caller, &request.parts);
-    let mut response = axum::http::StatusCode::NO_CONTENT.into_response();
-    response.headers_mut().insert(header::SET_COOKIE, cookie);
-    response
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
 //! Users: members of an org with a name, a password and a role, and what each user does for itself.
 
-pub(crate) mod password;
-
-use super::{sessions, tokens};
+use super::tokens;
 use crate::http::{
-    Caller, Credential, FromPath, PathParams, Read, Result, Write, missing, permissions, refused,
+    Caller, Credential, FromPath, PathParams, Read, Result, Write, missing, password, permissions, refused,
+    sessions,
 };
 use crate::secret::Secret;
 use api::{

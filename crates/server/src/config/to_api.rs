@@ -1,6 +1,6 @@
 //! Converts configuration from the domain to the API.
 
-use crate::http;
+use crate::roles;
 use api::{
     ByWhom, NamespaceRow, NamespaceSettings, PublicationRow, PutBody, ReviewersBody, ValueBody, ValueRow,
     VersionRow,
@@ -64,7 +64,7 @@ fn effective(state: &State, policy: &Policy) -> NamespaceSettings {
 fn reviewers(state: &State, own: &Reviewers) -> ReviewersBody {
     let people = own.people.iter().filter_map(|id| state.people.get(id)).map(|person| person.name.clone());
     ReviewersBody {
-        roles: own.roles.iter().filter_map(|role| http::permissions::to_api(*role)).collect(),
+        roles: own.roles.iter().filter_map(|role| roles::to_api(*role)).collect(),
         people: people.collect(),
     }
 }

@@ -107,3 +107,8 @@ impl Webhooks {
         }
     }
 }
+
+/// What the URL of a channel is encrypted for. No registry has a name with a space.
+pub(crate) fn channel_context(name: &types::Name) -> String {
+    format!("notification channel {name}")
+}

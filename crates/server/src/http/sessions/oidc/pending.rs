@@ -5,7 +5,7 @@
 
 use crate::{
     encryption::{DataKey, Place},
-    resources::sessions::{self, devices::Device},
+    http::sessions::{self, devices::Device},
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use parking_lot::Mutex;

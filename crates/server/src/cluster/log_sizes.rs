@@ -1,0 +1,50 @@
+//! The bytes that the log takes on its disk, by directory.
+
+use parking_lot::Mutex;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+use tokio::time::Instant;
+use types::limits;
+
+/// Directories of the log; others are counted as `other`.
+pub(crate) const PARTS: [&str; 6] = ["segments", "archive", "snapshots", "aside", "quarantine", "other"];
+/// Maximum depth of directories in a log.
+const DEPTH: usize = 4;
+
+/// Bytes by directory of [`PARTS`], with the time of the measurement.
+#[derive(Default)]
+pub(crate) struct LogSizes(Mutex<Option<(Instant, [u64; PARTS.len()])>>);
+
+impl LogSizes {
+    /// The sizes below a directory, at most [`limits::METRICS_FILES_EVERY`] old. Blocks.
+    pub(crate) fn of(&self, dir: &Path) -> [u64; PARTS.len()] {
+        let mut known = self.0.lock();
+        let every = Duration::from(limits::METRICS_FILES_EVERY);
+        if let Some((at, sizes)) = *known
+            && at.elapsed() < every
+        {
+            return sizes;
+        }
+        let mut sizes = [0; PARTS.len()];
+        add(&mut sizes, dir.to_owned(), None, DEPTH);
+        *known = Some((Instant::now(), sizes));
+        sizes
+    }
+}
+
+/// Adds up file sizes below a directory; files that disappear meanwhile are skipped.
+fn add(sizes: &mut [u64; PARTS.len()], dir: PathBuf, part: Option<usize>, depth: usize) {
+    let Ok(entries) = std::fs::read_dir(dir) else { return };
+    for entry in entries.flatten() {
+        let Ok(kind) = entry.metadata() else { continue };
+        if kind.is_dir() && depth > 0 {
+            let name = entry.file_name();
+            let named = PARTS.iter().position(|part| name.to_str() == Some(part));
+            add(sizes, entry.path(), part.or(named).or(Some(PARTS.len() - 1)), depth - 1);
+        } else if kind.is_file() {
+            sizes[part.unwrap_or(0)] += kind.len();
+        }
+    }
+}

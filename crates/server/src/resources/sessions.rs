@@ -1,0 +1,36 @@
+//! Logging in and out. The sessions themselves are in [`crate::http::sessions`].
+
+use crate::http::{
+    Caller, Http, RawRequest, Result, Versioned,
+    sessions::{NewSession, SEC_FETCH_SITE, check_origin, close, open},
+};
+use api::LoginRequest;
+use axum::{
+    extract::State,
+    http::{HeaderValue, header},
+    response::{IntoResponse, Response},
+};
+
+/// `POST /v1/login`. Pages of other sites may not log a user in.
+pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Result<Response> {
+    let headers = &request.parts.headers;
+    if headers.contains_key(header::ORIGIN) || headers.contains_key(SEC_FETCH_SITE) {
+        check_origin(headers)?;
+    }
+    let asked: LoginRequest = request.json()?;
+    let NewSession { cookies, answer } = open(&http, &asked, &request.parts).await?;
+    let mut response = Versioned::new(http.core.state().head, answer).into_response();
+    for cookie in cookies {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+/// `POST /v1/logout`
+pub(crate) async fn logout(State(http): State<Http>, caller: Caller, request: RawRequest) -> Response {
+    let cookie = close(&http, &caller, &request.parts);
+    let mut response = axum::http::StatusCode::NO_CONTENT.into_response();
+    response.headers_mut().insert(header::SET_COOKIE, cookie);
+    response
+}

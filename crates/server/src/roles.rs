@@ -1,0 +1,16 @@
+//! Converts roles from the domain to the API.
+
+use domain::Role;
+
+/// None for the roles of nodes and join tokens.
+pub(crate) const fn to_api(role: Role) -> Option<TokenRole> {
+    Some(match role {
+        Role::Owner => TokenRole::Owner,
+        Role::Admin => TokenRole::Admin,
+        Role::Operator => TokenRole::Operator,
+        Role::Developer => TokenRole::Developer,
+        Role::Viewer => TokenRole::Viewer,
+        Role::Auditor => TokenRole::Auditor,
+        Role::Join | Role::Node | Role::MemberJoin => return None,
+    })
+}
