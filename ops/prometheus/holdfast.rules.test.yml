@@ -736,7 +736,7 @@ tests:
               name: host-1
               role: edge
             exp_annotations:
-              summary: "The edge of host-1 is silent: clients that it served reach nobody, if it is dead."
+              summary: "The edge of host-1 is silent: if it is down, its clients cannot connect."
               runbook: docs/runbooks/edge-down.md
   - name: HoldfastEdgeDown is silent
     interval: 15s
@@ -1058,7 +1058,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "A change of configuration was published by break-glass: nobody had approved it."
+              summary: "A change of configuration was published by break-glass, without approval."
               runbook: docs/runbooks/published-unreviewed.md
   - name: HoldfastPublishedUnreviewed is silent
     interval: 15s
@@ -1154,7 +1154,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "A release of configuration is paused: the clients that have it keep it until somebody decides."
+              summary: "A release of configuration is paused: the clients that have it keep it until a user resumes or aborts it."
               runbook: docs/runbooks/rollout-paused.md
   - name: HoldfastRolloutPaused is silent
     interval: 15s

@@ -234,7 +234,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The edge of {{ $labels.name }} is silent: clients that it served reach nobody, if it is dead."
+          summary: "The edge of {{ $labels.name }} is silent: if it is down, its clients cannot connect."
           runbook: docs/runbooks/edge-down.md
       - alert: HoldfastBackendsLost
         expr: sum by (cluster, holdfast_cluster, instance, route) (increase(holdfast_edge_route_closed_total[5m])) > 0
@@ -276,7 +276,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A change of configuration was published by break-glass: nobody had approved it."
+          summary: "A change of configuration was published by break-glass, without approval."
           runbook: docs/runbooks/published-unreviewed.md
       - alert: HoldfastReviewsLowered
         expr: min by (cluster, holdfast_cluster) (holdfast_config_reviews_lowered_age_seconds) < 3600
@@ -313,7 +313,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A release of configuration is paused: the clients that have it keep it until somebody decides."
+          summary: "A release of configuration is paused: the clients that have it keep it until a user resumes or aborts it."
           runbook: docs/runbooks/rollout-paused.md
       - alert: HoldfastConfigClientsUnwell
         expr: max by (cluster, holdfast_cluster) (holdfast_config_clients_unwell) > 0

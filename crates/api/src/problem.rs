@@ -83,7 +83,7 @@ codes! {
     /// The request cannot be read: bad JSON, a missing header, a value out of range.
     InvalidRequest = "invalid_request", 400, 2, "The request cannot be read";
     /// The manifest breaks a rule; `path` says where.
-    InvalidManifest = "invalid_manifest", 422, 2, "The manifest is not sound";
+    InvalidManifest = "invalid_manifest", 422, 2, "The manifest is invalid";
     /// The request id is neither a ULID nor a UUIDv7, or is missing on a write.
     InvalidRequestId = "invalid_request_id", 400, 2, "The request id is not a ULID or UUIDv7";
     /// The request id was used before, for something else.
@@ -95,17 +95,17 @@ codes! {
     /// The request was voided and may never run.
     RequestVoided = "request_voided", 409, 5, "The request was voided";
     /// No token, or one that is unknown, expired or revoked.
-    Unauthenticated = "unauthenticated", 401, 3, "Who asks is not known";
+    Unauthenticated = "unauthenticated", 401, 3, "Authentication required";
     /// The token does not allow this.
     Forbidden = "forbidden", 403, 3, "Not allowed";
     /// A provider login timed out, was already completed, or started in another browser.
-    LoginExpired = "login_expired", 400, 3, "The login is not one that is under way";
+    LoginExpired = "login_expired", 400, 3, "The login has expired";
     /// The provider refused the login, or its identity claims are invalid.
-    LoginRefused = "login_refused", 403, 3, "The provider does not vouch for this login";
+    LoginRefused = "login_refused", 403, 3, "The provider refused the login";
     /// The provider authenticated the identity, but no user is linked to it.
     LoginUnlinked = "login_unlinked", 403, 3, "No member belongs to this identity";
     /// The provider is unreachable, or its response is invalid.
-    ProviderUnavailable = "provider_unavailable", 503, 6, "The login provider cannot be asked";
+    ProviderUnavailable = "provider_unavailable", 503, 6, "The login provider is unavailable";
     /// The resource does not exist, or is not visible to this token.
     NotFound = "not_found", 404, 4, "Not found";
     /// The resource's current state does not allow the operation.
@@ -127,15 +127,15 @@ codes! {
     /// A quota or limit is reached.
     TooMany = "too_many", 429, 5, "A limit is reached";
     /// Too many requests; `Retry-After` says when to retry.
-    RateLimited = "rate_limited", 429, 6, "Too many in too short a time";
+    RateLimited = "rate_limited", 429, 6, "Too many requests";
     /// The request body is larger than the limit.
     BodyTooLarge = "body_too_large", 413, 2, "The request is too large";
     /// The format requested by the `Accept` header or the query is not available.
-    NotAcceptable = "not_acceptable", 406, 2, "It has no such form";
+    NotAcceptable = "not_acceptable", 406, 2, "The requested format is not available";
     /// `If-Match` does not match the current state.
-    PreconditionFailed = "precondition_failed", 412, 5, "It has changed meanwhile";
+    PreconditionFailed = "precondition_failed", 412, 5, "The resource has changed";
     /// A guarded act came without its token: it must be explained first.
-    ConfirmationRequired = "confirmation_required", 428, 5, "It must be explained and confirmed";
+    ConfirmationRequired = "confirmation_required", 428, 5, "Confirmation required";
     /// What the explanation showed has changed since.
     ConfirmationStale = "confirmation_stale", 409, 5, "What was shown has changed";
     /// The token is wrong, used, expired, or bound to another caller or request.
@@ -143,39 +143,39 @@ codes! {
     /// An invariant that the act overrides is not acknowledged as asked.
     AcknowledgementRequired = "acknowledgement_required", 422, 5, "A risk must be acknowledged";
     /// Namespaces would inherit from each other in a circle.
-    InheritanceCycle = "inheritance_cycle", 409, 5, "Inheritance would go in a circle";
+    InheritanceCycle = "inheritance_cycle", 409, 5, "Inheritance would form a cycle";
     /// A value is not of its kind, or larger than one may be.
-    InvalidValue = "invalid_value", 422, 2, "The value cannot be taken";
+    InvalidValue = "invalid_value", 422, 2, "The value is invalid";
     /// A key does not have the expected version.
-    VersionConflict = "version_conflict", 409, 5, "It is in another version";
+    VersionConflict = "version_conflict", 409, 5, "Version conflict";
     /// The namespace takes no direct writes.
-    ReviewRequired = "review_required", 409, 5, "Changes are reviewed here";
+    ReviewRequired = "review_required", 409, 5, "Review required";
     /// Values violate the schema of their namespace.
-    SchemaViolated = "schema_violated", 422, 5, "The schema forbids it";
+    SchemaViolated = "schema_violated", 422, 5, "The schema is violated";
     /// The schema is invalid; `path` says where.
-    InvalidSchema = "invalid_schema", 422, 2, "It is not a schema that can be used";
+    InvalidSchema = "invalid_schema", 422, 2, "The schema is invalid";
     /// The base of a change has moved, or the change was edited after it was reviewed.
-    BaseMoved = "base_moved", 409, 5, "It is not what was looked at";
+    BaseMoved = "base_moved", 409, 5, "The change or its base was modified";
     /// The four-eyes rule forbids approving one's own change.
-    FourEyes = "four_eyes", 403, 5, "Somebody else has to approve it";
+    FourEyes = "four_eyes", 403, 5, "Another user must approve the change";
     /// The caller is not a reviewer of the namespace.
-    NotAReviewer = "not_a_reviewer", 403, 3, "Whoever asks is no reviewer";
+    NotAReviewer = "not_a_reviewer", 403, 3, "The caller is not a reviewer";
     /// The caller is not a writer of the namespace.
-    NotAWriter = "not_a_writer", 403, 3, "Whoever asks does not write here";
+    NotAWriter = "not_a_writer", 403, 3, "The caller is not a writer of this namespace";
     /// The change has fewer approvals than it needs.
     ApprovalsMissing = "approvals_missing", 409, 5, "Approvals are missing";
     /// The master key is missing, or the secrets fail authentication.
-    SecretsSealed = "secrets_sealed", 503, 6, "The secrets do not open";
+    SecretsSealed = "secrets_sealed", 503, 6, "Secrets cannot be decrypted";
     /// The event is written, but the view did not reach it in time.
     NotVisibleYet = "not_visible_yet", 503, 6, "Written, not yet visible";
     /// The contacted server's log did not reach that event in time.
-    EventAhead = "event_ahead", 412, 6, "That event is not here";
+    EventAhead = "event_ahead", 412, 6, "This server does not have that event yet";
     /// The server cannot take it now; it was certainly not executed.
     Unavailable = "unavailable", 503, 6, "Not available now";
     /// An invariant cannot be proven; `detail` names it. Nothing has changed.
     Denied = "denied", 409, 5, "An invariant forbids it";
     /// A majority of the members is unreachable, so the current state is unknown.
-    NoQuorum = "no_quorum", 503, 6, "No majority answers";
+    NoQuorum = "no_quorum", 503, 6, "No quorum";
     /// It may or may not have been executed.
     UnknownOutcome = "unknown_outcome", 504, 7, "The outcome is not known";
     /// The disk of the server is full; it was not executed.
@@ -189,7 +189,7 @@ codes! {
     /// Command line only: the request was executed, but did not finish before the timeout.
     StillGoing = "still_going", 504, 7, "Not finished yet";
     /// Command line only: a role cannot start on this machine.
-    CannotStart = "cannot_start", 503, 1, "It cannot start here";
+    CannotStart = "cannot_start", 503, 1, "The process cannot start";
 }
 
 impl Code {

@@ -253,7 +253,7 @@ impl Follower {
         self.page(&*server, Wait::No).await?;
         self.selector.succeeded(place);
         if std::mem::take(&mut self.failed_attempts) > self.servers.len() {
-            tracing::info!(namespace = %self.namespace, "changes of configuration are told again");
+            tracing::info!(namespace = %self.namespace, "changes of configuration arrive again");
         }
         if self.selector.transport(place) == Transport::Stream {
             let began = Instant::now();

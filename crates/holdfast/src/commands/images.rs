@@ -20,7 +20,7 @@ pub async fn run(context: &Context, node: Option<&str>) -> Result<(), Failure> {
     let rows: Vec<Vec<String>> =
         nodes.iter().flat_map(|node| node.images.iter().map(|image| cells(node, image, now))).collect();
     let headings = ["NODE", "IMAGE", "DIGEST", "SIZE", "ONLY HERE", "NEEDED BY", "STARTED"];
-    output::table(&headings, &rows, "no node has told of an image yet");
+    output::table(&headings, &rows, "no node has reported an image yet");
     for NodeImages { node, disk, unused, .. } in &nodes {
         let unused = match unused.bytes() {
             0 => String::new(),

@@ -121,7 +121,7 @@ fn without_provider(scene: &mut Scene, browser: &Browser, url: &str) {
     scene.platform.start_server().expect("a server without its provider");
     browser.go(&format!("{url}/login"));
     browser.click("#providers a");
-    browser.reads("The login provider cannot be asked");
+    browser.reads("The login provider is unavailable");
     accessible(browser, "a login whose provider is gone");
     browser.log_in(url, &owner(&scene.platform));
     browser.reads("owner in main");

@@ -212,7 +212,7 @@ fn whoever_follows_a_namespace_hears_at_once_why_it_is_told_no_more() {
     // Lost read access is detected at the next update.
     scene.owner("config set shop port=81").done();
     says(&mut hers, "note: no server serves shop any more (");
-    says(&mut hers, "Who asks is not known");
+    says(&mut hers, "Authentication required");
     says(&mut hers, "note: no server has confirmed shop since ");
     let said = std::fs::read_to_string(hers.log()).expect("what it said");
     let stale = said.lines().find(|line| line.contains("has confirmed shop")).expect("it says so");

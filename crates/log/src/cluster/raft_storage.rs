@@ -83,7 +83,7 @@ impl RaftStorage {
     }
 
     fn vote(&self) -> MutexGuard<'_, Option<VoteOf<TypeConfig>>> {
-        self.vote.lock().expect("nobody panics while holding this")
+        self.vote.lock().expect("no thread panics while it holds this")
     }
 
     async fn entries(&self, from: Index, until: Index, bytes: usize) -> Result<Vec<LogEntry>, io::Error> {
@@ -296,7 +296,7 @@ impl StateMachine {
 
     /// The committed members.
     pub fn members(&self) -> Membership<NodeId, Member> {
-        self.members.lock().expect("nobody panics while holding this").membership().clone()
+        self.members.lock().expect("no thread panics while it holds this").membership().clone()
     }
 
     /// Waits until a committed entry is durable here: the other members may have formed a majority
@@ -329,7 +329,7 @@ impl StateMachine {
             EntryPayload::Membership(members) => {
                 let stored = StoredMembership::new(Some(entry.id), members.clone());
                 self.note_committed().await?;
-                *self.members.lock().expect("nobody panics while holding this") = stored;
+                *self.members.lock().expect("no thread panics while it holds this") = stored;
             }
             EntryPayload::Normal(data) if data.code == Kind::Epoch.code() => {
                 if let Some((node, _)) = crate::wal::read_epoch(&data.payload) {
@@ -361,7 +361,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         } else {
             None
         };
-        let members = self.members.lock().expect("nobody panics while holding this").clone();
+        let members = self.members.lock().expect("no thread panics while it holds this").clone();
         Ok((applied, members))
     }
 

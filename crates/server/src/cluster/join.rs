@@ -286,7 +286,7 @@ impl Cluster {
         });
         let body = Sha256::digest(whole).into();
         match core.submit(command, Actor::Token(join), Some((request, body))).await {
-            Answer::Executed { done, .. } => done.node.ok_or_else(|| refused("nobody was let in")),
+            Answer::Executed { done, .. } => done.node.ok_or_else(|| refused("no server was admitted")),
             // The id was created just before the request was sent.
             Answer::Refused { code, text, .. } if ["request_ahead", "request_expired"].contains(&&*code) => {
                 Err(refused(&format!(

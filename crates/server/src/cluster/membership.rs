@@ -244,7 +244,7 @@ async fn announce_address(cluster: &Cluster) {
     let sent = messages.iter().map(|(to, ask)| async move {
         let Some(member) = status.members.get(to) else { return };
         if let Err(error) = cluster.call(*to, member, ask, timeout).await {
-            tracing::debug!(%to, %error, "a member was not told a new address");
+            tracing::debug!(%to, %error, "a new address could not be sent to a member");
         }
     });
     futures_util::future::join_all(sent).await;

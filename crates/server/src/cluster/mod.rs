@@ -197,7 +197,7 @@ impl Cluster {
                 "no member leads: a majority of the voters is needed to elect one".to_owned()
             }
             (Failover::Operator, _) => {
-                let named = sequencer.map_or("nobody".to_owned(), |node| node.to_string());
+                let named = sequencer.map_or("unknown".to_owned(), |node| node.to_string());
                 format!(
                     "no leader responds; the last one was {named}, and an operator must appoint another: holdfast cluster promote"
                 )

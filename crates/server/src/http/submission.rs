@@ -199,7 +199,7 @@ impl Precondition {
         }
         let now = version.map_or("it does not exist".to_owned(), |event| format!("it is at \"{event}\""));
         Err(refused(Code::PreconditionFailed, format!("If-Match names another state: {now}"))
-            .with_hint("look at what is there now and decide again"))
+            .with_hint("read the current state and try again"))
     }
 
     /// The same for commands that compare it where they are decided.
@@ -279,10 +279,10 @@ fn hint(code: Code) -> Option<&'static str> {
         Code::RouteTaken => Some("holdfast routes"),
         Code::NoSuchProcess => Some("holdfast status"),
         Code::PreconditionFailed | Code::VersionConflict => {
-            Some("look at what is there now and decide again")
+            Some("read the current state and try again")
         }
-        Code::FourEyes => Some("have another member of the org look at it"),
-        Code::NotAWriter => Some("have one of them do it, or whoever sets the rules name you, too"),
+        Code::FourEyes => Some("ask another user of the org to review it"),
+        Code::NotAWriter => Some("ask one of the writers to do it, or ask to be added to the writers of the namespace"),
         _ => None,
     }
 }

@@ -184,7 +184,7 @@ fn approvals(view: &ChangeView) -> Markup {
     let names: Vec<&str> = given.filter_map(|step| Some(step.by.as_ref()?.name.as_str())).collect();
     let is_open = !matches!(view.change.stage, ChangeStage::Published | ChangeStage::Withdrawn);
     html! {
-        @if names.is_empty() { "nobody" } @else { (names.join(", ")) }
+        @if names.is_empty() { "none" } @else { (names.join(", ")) }
         @if is_open && names.len() > usize::from(view.change.approvals) {
             "; " (view.change.approvals) " of these count, because the reviewers have changed"
         }

@@ -217,7 +217,7 @@ impl Shared {
                     place = changes.position.beyond();
                 }
                 Err(error) => {
-                    tracing::error!(%error, namespace = %topic.key.namespace, "news cannot be told");
+                    tracing::error!(%error, namespace = %topic.key.namespace, "changes cannot be sent");
                     topic.end();
                     break;
                 }
@@ -277,7 +277,7 @@ async fn follow(feed: Weak<Shared>) {
         match feed.upgrade().and_then(update_topics) {
             Some(Some(telling)) => {
                 if telling.await.is_err() {
-                    tracing::error!("news of configuration were not told: their writer panicked");
+                    tracing::error!("changes of configuration were not sent: their writer panicked");
                 }
             }
             Some(None) => {}
@@ -406,7 +406,7 @@ impl Watch {
                 Ok(())
             }
             Ok(Err(error)) => {
-                tracing::error!(%error, namespace = %self.topic.key.namespace, "news cannot be read");
+                tracing::error!(%error, namespace = %self.topic.key.namespace, "changes cannot be read");
                 Err(FeedEnded)
             }
             Err(_) => Err(FeedEnded),

@@ -160,7 +160,7 @@ fn fencing(cluster: &Cluster, sequences: bool) -> Shown {
     Shown {
         will,
         touches: vec![format!(
-            "{name} alone: it votes, follows and serves reads as before, and deposes nobody"
+            "{name} alone: it votes, follows and serves reads as before, and forces no leader to step down"
         )],
         irreversible,
         invariants: vec![proof("one_authority", "a fenced node holds no authority, also after a restart")],

@@ -240,7 +240,7 @@ pub(crate) async fn join_token(
 ) -> Result<Versioned<MemberJoinSecret>> {
     let cluster = cluster(&http)?;
     if cluster.settings().listen.is_none() {
-        let detail = "this member does not listen for others, so nobody can join through it";
+        let detail = "this member does not listen for others, so no server can join through it";
         let hint = "stop it, and give it an address: holdfast cluster init --data-dir DIR --peer HOST:PORT";
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }

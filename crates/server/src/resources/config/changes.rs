@@ -280,7 +280,7 @@ fn explain_break_glass(
                 "{:?} is release {release} of {path} at once, for everything that reads it",
                 change.title
             ),
-            format!("it has {has} of the {needed} approvals that {path} asks for, and nobody is waited for"),
+            format!("it has {has} of the {needed} approvals that {path} requires, and no more are awaited"),
             "the log, the audit and an alert say that it was not reviewed, who did it, and why".to_owned(),
         ],
         touches: vec![format!(

@@ -68,11 +68,11 @@ fn from_path(state: &Decided, org: OrgId, path: &NamespacePath) -> Result<Inheri
 }
 
 fn of_org(state: &Decided, org: OrgId, settings: NamespaceSettings) -> Result<(Settings, Option<Reviewers>)> {
-    let nobody = |name: Name| -> ApiError {
+    let unknown_user = |name: Name| -> ApiError {
         let problem = Problem::new(Code::NotFound, format!("member {name} does not exist"));
         problem.with_hint("holdfast members lists them").into()
     };
-    from_api::settings(state, org, settings).map_err(nobody)
+    from_api::settings(state, org, settings).map_err(unknown_user)
 }
 
 /// `POST …/config/{namespace}/delete`
@@ -103,7 +103,7 @@ pub(crate) async fn delete(
 
 fn explained(state: &Decided, (id, found): (NamespaceId, &Namespace), content: &Content) -> Shown {
     let path = &found.path;
-    let mut will = vec![format!("{path}: nobody reads its {} values any more", found.values)];
+    let mut will = vec![format!("{path}: its {} values can no longer be read", found.values)];
     let open = state.config.open_of(id).count();
     if open > 0 {
         will.push(format!("{path}: {open} changes that are not published are withdrawn"));

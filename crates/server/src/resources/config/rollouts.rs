@@ -148,9 +148,9 @@ fn record(http: &Http, caller: &Caller, id: NamespaceId, word: ClientWord) -> Re
 fn not_recorded(client: &ClientId, why: ReportError) -> ApiError {
     match why {
         ReportError::OfAnother => {
-            let detail = format!("somebody else speaks for the client {client}, and has done so lately");
+            let detail = format!("another caller has recently reported as the client {client}");
             let hint =
-                "give each client a name of its own, or wait until nothing was said of it for 2 minutes";
+                "give each client a name of its own, or wait until it has had no report for 2 minutes";
             Problem::new(Code::Conflict, detail).with_hint(hint).into()
         }
         ReportError::TooManyOfOne => {

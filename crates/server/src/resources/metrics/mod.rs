@@ -100,7 +100,7 @@ fn config_figures(http: &Shared, page: &mut Page) {
         let age = last.map(|last| now.since(last.at).as_ms() as f64 / 1000.0);
         age.map_or("+Inf".to_owned(), |age| age.to_string())
     };
-    let help = "Changes of configuration that were published though nobody's approval was asked.";
+    let help = "Changes of configuration that were published without approval (break-glass).";
     page.counter("config_break_glass_total", help, unreviewed.count);
     let help = "Since the last of them; +Inf if there was none.";
     page.gauge("config_break_glass_age_seconds", help, since(unreviewed.last));

@@ -185,7 +185,7 @@ async fn approvals_that_another_release_made_void_are_told() {
     let page = Visitor::new(&desk.world, "hf_ann").await.page(&format!("/changes/{second}")).await;
     for said in [
         "release 1 moved a: approvals are void",
-        "<dt>Approved by</dt><dd>nobody</dd>",
+        "<dt>Approved by</dt><dd>none</dd>",
         "Changed since: </strong>now version 1",
         "values it is based on have changed",
         "/do/rebase-change",

@@ -176,7 +176,7 @@ impl Expected<'_> {
             return Err(InvalidToken::Says("is for another login"));
         }
         if claims.sub.is_empty() || claims.sub.len() > limits::SUBJECT {
-            return Err(InvalidToken::Says("names nobody"));
+            return Err(InvalidToken::Says("has no valid subject"));
         }
         Ok(claims.sub)
     }
