@@ -171,9 +171,9 @@ pub fn notes(before: Option<Side<'_>>, after: Side<'_>) -> Vec<String> {
         let names: Vec<&str> = side.tags?.iter().map(Name::as_str).collect();
         Some(names.join(" "))
     };
-    let said = |side: Side<'_>| [side.description.map(str::to_owned), tags(side)];
-    let then = before.map(said).unwrap_or_default();
-    let each = ["description", "tags"].into_iter().zip(then).zip(said(after));
+    let annotations = |side: Side<'_>| [side.description.map(str::to_owned), tags(side)];
+    let then = before.map(annotations).unwrap_or_default();
+    let each = ["description", "tags"].into_iter().zip(then).zip(annotations(after));
     each.filter_map(|((name, then), now)| {
         let (then, now) = (then.unwrap_or_default(), now?);
         match before {

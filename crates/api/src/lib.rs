@@ -108,8 +108,8 @@ pub use secrets::{
     KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsInstance,
     SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
 };
-pub use sending::{Came, Sending};
-pub use server_address::{Fingerprint, Place};
+pub use sending::{Sending, WriteResult};
+pub use server_address::{Fingerprint, ServerAddress};
 pub use sse::{SseError, SseMessage, SseParser};
 pub use system::{Live, Ready, RebuildAnswer, Version, ViewRow, Whoami};
 pub use tokens::{OwnTokenRequest, TokenRequest, TokenRole, TokenRow};

@@ -34,16 +34,16 @@ impl NodeClient {
         Ok(Self { servers: Arc::new(Servers::new(servers, credential)?) })
     }
 
-    /// Adds servers that an earlier client has learned: see [`Self::told`].
+    /// Adds servers that an earlier client has learned: see [`Self::learned`].
     #[must_use]
-    pub fn knowing(self, told: &[String]) -> Self {
-        self.servers.learn(told);
+    pub fn knowing(self, learned: &[String]) -> Self {
+        self.servers.learn(learned);
         self
     }
 
     /// The servers learned from the cluster, as they change: to be saved for the next start.
-    pub fn told(&self) -> watch::Receiver<Vec<String>> {
-        self.servers.told()
+    pub fn learned(&self) -> watch::Receiver<Vec<String>> {
+        self.servers.learned()
     }
 
     /// The URLs of all known servers of the cluster.

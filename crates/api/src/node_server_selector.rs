@@ -10,7 +10,7 @@
 //! - streams end when the client switches to another server, so that a node never waits where no plan arrives.
 //! - there are no extra retries: a node contacts servers at the pace of its leases.
 
-use crate::{ClientError, LeaseAnswer, Place, client::Wire, routes};
+use crate::{ClientError, LeaseAnswer, ServerAddress, client::Wire, routes};
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(crate) struct Servers {
     /// The other configured ones.
     named: Vec<String>,
     /// Those learned last.
-    told: watch::Sender<Vec<String>>,
+    learned: watch::Sender<Vec<String>>,
     turn: watch::Sender<Turn>,
     /// Derived from the node, so that nodes which lose a server spread over the others.
     spread: u8,
@@ -48,13 +48,13 @@ impl Servers {
         let mut each = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
         let first = each.next().unwrap_or_default();
         let home = Wire::new(first, Some(credential.to_owned()), limits::CLIENT_ANSWER.into())?;
-        let named = each.map(|server| match server.parse::<Place>() {
+        let named = each.map(|server| match server.parse::<ServerAddress>() {
             Ok(place) => Ok(place.to_string()),
             Err(why) => Err(ClientError::NotSent { server: server.to_owned(), why }),
         });
         Ok(Self {
             named: named.collect::<Result<_, _>>()?,
-            told: watch::Sender::new(Vec::new()),
+            learned: watch::Sender::new(Vec::new()),
             turn: watch::Sender::new(Turn { wire: home.clone(), refused: 0, moves: 0, look: Instant::now() }),
             spread: Sha256::digest(credential.as_bytes())[0],
             home,
@@ -67,20 +67,20 @@ impl Servers {
     }
 
     /// The learned servers, as they change.
-    pub(crate) fn told(&self) -> watch::Receiver<Vec<String>> {
-        self.told.subscribe()
+    pub(crate) fn learned(&self) -> watch::Receiver<Vec<String>> {
+        self.learned.subscribe()
     }
 
     /// Records the servers of the cluster. URLs with plain HTTP are on a loopback address, and only valid on the same
     /// machine.
-    pub(crate) fn learn(&self, told: &[String]) {
+    pub(crate) fn learn(&self, learned: &[String]) {
         let is_here = self.home.server.starts_with("http://");
-        let places = told.iter().filter_map(|server| server.parse::<Place>().ok());
+        let places = learned.iter().filter_map(|server| server.parse::<ServerAddress>().ok());
         let places = places.filter(|place| is_here || place.url.starts_with("https://"));
         let places: Vec<String> = places.take(limits::MEMBERS).map(|place| place.to_string()).collect();
         // An empty list is not authoritative.
         if !places.is_empty() {
-            self.told.send_if_modified(|known| {
+            self.learned.send_if_modified(|known| {
                 let is_new = *known != places;
                 *known = places;
                 is_new
@@ -103,13 +103,13 @@ impl Servers {
                 Err(ClientError::Problem(_)) => turn.refused += 1,
                 Err(_) => turn.refused = u32::MAX,
             }
-            turn.refused >= self.patience(turn.moves) && self.go_on(turn)
+            turn.refused >= self.refusal_limit(turn.moves) && self.go_on(turn)
         });
     }
 
     /// How many refusals cause a switch. If all servers refuse, for example without a leader, frequent switches would
     /// only interrupt streams.
-    fn patience(&self, moves: usize) -> u32 {
+    fn refusal_limit(&self, moves: usize) -> u32 {
         limits::LEASE_REFUSALS << (moves / self.all().len()).min(3)
     }
 
@@ -128,11 +128,11 @@ impl Servers {
 
     /// All known servers in the order of this node.
     pub(crate) fn all(&self) -> Vec<String> {
-        let told = self.told.borrow().clone();
-        let begin = usize::from(self.spread) % told.len().max(1);
-        let told = told.iter().cycle().skip(begin).take(told.len());
+        let learned = self.learned.borrow().clone();
+        let begin = usize::from(self.spread) % learned.len().max(1);
+        let learned = learned.iter().cycle().skip(begin).take(learned.len());
         let mut all = vec![self.home.place()];
-        for server in self.named.iter().chain(told) {
+        for server in self.named.iter().chain(learned) {
             if !all.contains(server) {
                 all.push(server.clone());
             }
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(servers.asked().place(), ONE, "the first is home");
         let pin = format!("https://10.0.0.3:7070#sha256={}", "ab".repeat(32));
         assert_eq!(after(&servers, renewed(&[ONE, &pin])), ONE);
-        assert_eq!(*servers.told().borrow(), [ONE, &pin]);
+        assert_eq!(*servers.learned().borrow(), [ONE, &pin]);
         let asked: Vec<String> = (0..4).map(|_| after(&servers, lost())).collect();
         assert_eq!(asked, [TWO, &pin, ONE, TWO]);
         let alone = self::servers(ONE);
@@ -272,9 +272,9 @@ mod tests {
     async fn what_is_told_from_elsewhere_sends_no_credential_to_this_machine() {
         let far = servers("https://10.0.0.1:7070");
         far.learn(&["http://127.0.0.1:7070".into(), "nonsense".into(), "https://10.0.0.2:7070".into()]);
-        assert_eq!(*far.told().borrow(), ["https://10.0.0.2:7070"]);
+        assert_eq!(*far.learned().borrow(), ["https://10.0.0.2:7070"]);
         far.learn(&[]);
-        assert_eq!(far.told().borrow().len(), 1, "a server that knows of none takes none away");
+        assert_eq!(far.learned().borrow().len(), 1, "a server that knows of none takes none away");
         assert!(Servers::new(&format!("{ONE},http://10.0.0.1:7070"), "hf_credential").is_err());
     }
 

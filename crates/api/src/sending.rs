@@ -26,14 +26,14 @@ pub struct Sending<'a> {
     /// Other servers of the same log. They are only asked for the outcome.
     pub others: &'a [Client],
     /// How long they are asked.
-    pub patience: Duration,
+    pub lookup_timeout: Duration,
     /// The hint if the outcome stays unknown.
     pub next: &'a str,
 }
 
 /// A write that was executed.
 #[derive(Clone, Debug)]
-pub enum Came<T> {
+pub enum WriteResult<T> {
     /// The server answered.
     Answered(T),
     /// The answer was lost, and the log has the outcome.
@@ -55,18 +55,18 @@ impl Sending<'_> {
         &self,
         call: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
         doubt: impl FnOnce(&ClientError),
-    ) -> Result<Came<T>, Box<Problem>> {
+    ) -> Result<WriteResult<T>, Box<Problem>> {
         let error = match call(self.to).await {
-            Ok(answer) => return Ok(Came::Answered(answer)),
+            Ok(answer) => return Ok(WriteResult::Answered(answer)),
             Err(error) => error,
         };
         if let Some(problem) = surely_not(&error) {
             return Err(Box::new(Problem { request_id: problem.request_id.or(Some(self.id)), ..problem }));
         }
         doubt(&error);
-        match tokio::time::timeout(self.patience, self.ask()).await {
+        match tokio::time::timeout(self.lookup_timeout, self.ask()).await {
             Ok((state, by)) => {
-                said(state).map(|state| Came::Found { state: Box::new(state), by: by.clone() })
+                executed(state).map(|state| WriteResult::Found { state: Box::new(state), by: by.clone() })
             }
             Err(_) => Err(Box::new(unknown(self.id, &error, self.next))),
         }
@@ -77,7 +77,7 @@ impl Sending<'_> {
         let asked = std::iter::once(self.to).chain(self.others);
         let asking = asked.map(|server| {
             Box::pin(async move {
-                let client = server.clone().with_timeout(self.patience);
+                let client = server.clone().with_timeout(self.lookup_timeout);
                 loop {
                     if let Ok(state) = client.read(routes::REQUEST, &[&self.id]).await
                         && state.is_final
@@ -136,7 +136,7 @@ fn unknown(id: RequestId, error: &ClientError, next: &str) -> Problem {
 }
 
 /// The result according to the log.
-fn said(state: RequestState) -> Result<RequestState, Box<Problem>> {
+fn executed(state: RequestState) -> Result<RequestState, Box<Problem>> {
     let id = state.request_id;
     let reason = state.reason.as_deref().unwrap_or("no reason is recorded");
     let refused = |code: Code, what: String| {

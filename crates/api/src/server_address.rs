@@ -75,21 +75,21 @@ impl FromStr for Fingerprint {
 
 /// A server's address and pinned fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct ServerAddress {
     /// Without a trailing slash.
     pub url: String,
     /// The only trusted authority or certificate; if none, the machine's roots are trusted.
     pub pin: Option<Fingerprint>,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ServerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.url)?;
         self.pin.map_or(Ok(()), |pin| write!(f, "#{pin}"))
     }
 }
 
-impl FromStr for Place {
+impl FromStr for ServerAddress {
     type Err = String;
 
     /// # Errors
@@ -119,7 +119,7 @@ impl FromStr for Place {
     }
 }
 
-impl Place {
+impl ServerAddress {
     /// The explicit or default port.
     pub fn port(&self) -> Option<u16> {
         reqwest::Url::parse(&self.url).ok()?.port_or_known_default()
@@ -223,7 +223,7 @@ impl ServerCertVerifier for Known {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Place, String> {
+    fn read(text: &str) -> Result<ServerAddress, String> {
         text.parse()
     }
 

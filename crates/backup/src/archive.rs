@@ -147,18 +147,18 @@ impl Archiver {
         Ok(Step { head: self.archived, sent })
     }
 
-    /// Runs a step every `every`, and a last one when `stop` is set or dropped. `told` receives each result.
+    /// Runs a step every `every`, and a last one when `stop` is set or dropped. `on_step` receives each result.
     pub async fn run(
         mut self,
         every: DurationMs,
         mut stop: watch::Receiver<bool>,
-        mut told: impl FnMut(&Result<Step, ArchiveError>),
+        mut on_step: impl FnMut(&Result<Step, ArchiveError>),
     ) {
         loop {
-            told(&self.step().await);
+            on_step(&self.step().await);
             let stopped = stop.wait_for(|stop| *stop);
             if tokio::time::timeout(every.into(), stopped).await.is_ok() {
-                told(&self.step().await);
+                on_step(&self.step().await);
                 return;
             }
         }

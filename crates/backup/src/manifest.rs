@@ -137,7 +137,7 @@ impl<'de> Deserialize<'de> for Digest {
 /// A head as the manifest has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Place {
+pub(crate) struct LogPosition {
     index: Index,
     event: EventId,
     term: types::Term,
@@ -145,14 +145,14 @@ pub(crate) struct Place {
     chain: Digest,
 }
 
-impl From<Head> for Place {
+impl From<Head> for LogPosition {
     fn from(head: Head) -> Self {
         let Head { event, index, term, epoch, chain } = head;
         Self { index, event, term, epoch, chain: Digest(chain) }
     }
 }
 
-impl Place {
+impl LogPosition {
     pub(crate) fn head(&self) -> Head {
         let Self { index, event, term, epoch, chain } = *self;
         Head { event, index, term, epoch, chain: chain.0 }
@@ -220,7 +220,7 @@ impl Object {
 pub(crate) struct Run {
     pub object: Object,
     /// Its last entry.
-    pub end: Place,
+    pub end: LogPosition,
     /// Whether the part is full, so that later backups contain the same one.
     pub full: bool,
 }
@@ -247,7 +247,7 @@ pub(crate) struct Manifest {
     pub time: Timestamp,
     pub key: KeyId,
     /// The last entry.
-    pub head: Place,
+    pub head: LogPosition,
     /// All entries, from the first.
     pub log: Vec<Run>,
     pub snapshot: Option<Snapshot>,
@@ -364,18 +364,18 @@ pub(crate) async fn survey_one(store: &Store, key: &Key, id: Id) -> Result<Surve
 /// The cluster named in a manifest, if the manifest opens as a backup of that cluster.
 fn whose(key: &Key, name: &str, bytes: &[u8]) -> Whose {
     #[derive(Deserialize)]
-    struct Said {
+    struct Header {
         cluster: String,
     }
     let text = match sealed::peek(key, bytes, limits::BACKUP_MANIFEST) {
         Err(sealed::OpenError::OtherKey(other)) => return Whose::Key(other),
         text => text.ok(),
     };
-    let said = text.and_then(|text| serde_json::from_slice::<Said>(&text).ok());
-    let proven = said.filter(|Said { cluster }| {
+    let header = text.and_then(|text| serde_json::from_slice::<Header>(&text).ok());
+    let proven = header.filter(|Header { cluster }| {
         sealed::open(key, Binding { cluster, name }, bytes, limits::BACKUP_MANIFEST).is_ok()
     });
-    proven.map_or(Whose::Damaged, |said| Whose::Cluster(said.cluster))
+    proven.map_or(Whose::Damaged, |header| Whose::Cluster(header.cluster))
 }
 
 /// A backup that is in a store.

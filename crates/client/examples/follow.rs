@@ -1,7 +1,7 @@
 //! Follows a namespace at the servers that it is given:
 //! `HOLDFAST_TOKEN=… cargo run -p holdfast-client --example follow -- URL URL`
 
-use holdfast_client::{Client, Doors, Remote, Settings, api};
+use holdfast_client::{Client, Platform, Remote, Settings, api};
 use tokio_util::sync::CancellationToken;
 
 #[tokio::main]
@@ -13,7 +13,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // The copy in this directory is there when no server is.
     let settings = Settings { cache: Some("/var/tmp/shop".into()), ..Settings::new(org, namespace) };
-    let (client, config) = Client::open(settings, servers, Doors::default())?;
+    let (client, config) = Client::open(settings, servers, Platform::default())?;
     let end = CancellationToken::new();
     tokio::spawn(client.run(end.clone()));
     config.ready().await;

@@ -64,22 +64,22 @@ pub(crate) fn read(
         if exact_json::is_lost(&value) {
             return Err(unsound(format!("{key}: {}", exact_json::LOST)));
         }
-        let told = Annotated::read(value).map_err(|why| unsound(format!("{key}: {why}")))?;
-        Ok((key.clone(), Arc::new(row(key, told, namespace))))
+        let annotated = Annotated::read(value).map_err(|why| unsound(format!("{key}: {why}")))?;
+        Ok((key.clone(), Arc::new(row(key, annotated, namespace))))
     };
     let values = fields.into_iter().map(value).collect::<Result<_, BootstrapError>>()?;
     Ok(Document { values, ..Document::default() })
 }
 
 /// A value as servers send it: for a secret, only that it exists.
-fn row(key: ConfigKey, told: Annotated, namespace: &NamespacePath) -> ValueRow {
-    let kind = told.kind.unwrap_or_else(|| formats::kind(&told.value));
+fn row(key: ConfigKey, annotated: Annotated, namespace: &NamespacePath) -> ValueRow {
+    let kind = annotated.kind.unwrap_or_else(|| formats::kind(&annotated.value));
     ValueRow {
         key,
         kind,
-        value: if kind == ValueKind::Secret { Value::Null } else { told.value },
-        description: told.description.unwrap_or_default(),
-        tags: told.tags.unwrap_or_default(),
+        value: if kind == ValueKind::Secret { Value::Null } else { annotated.value },
+        description: annotated.description.unwrap_or_default(),
+        tags: annotated.tags.unwrap_or_default(),
         from: namespace.clone(),
         version: 0,
         release: 0,

@@ -67,7 +67,7 @@ impl Settings {
 
 /// The client's access to the outside world, replaceable in tests.
 #[derive(Clone, Debug)]
-pub struct Doors {
+pub struct Platform {
     /// Where copies are kept.
     pub disk: Arc<dyn Disk>,
     /// By which they age.
@@ -76,7 +76,7 @@ pub struct Doors {
     pub random: Arc<dyn Random>,
 }
 
-impl Default for Doors {
+impl Default for Platform {
     /// Those of the machine.
     fn default() -> Self {
         Self { disk: Arc::new(RealDisk), clock: Arc::new(SystemClock), random: Arc::new(OsRandom) }
@@ -110,9 +110,9 @@ impl Client {
     pub fn open(
         settings: Settings,
         servers: Vec<Arc<dyn Server>>,
-        doors: Doors,
+        platform: Platform,
     ) -> Result<(Self, Config), OpenError> {
-        let Doors { disk, clock, random } = doors;
+        let Platform { disk, clock, random } = platform;
         let now = clock.now();
         let (cache, found) = cached(&settings, &disk);
         let read =
@@ -288,7 +288,7 @@ struct StalenessMonitor {
 
 impl StalenessMonitor {
     async fn run(&mut self) {
-        let (mut seen, mut told) = (self.known.subscribe(), Freshness::Fresh);
+        let (mut seen, mut reported) = (self.known.subscribe(), Freshness::Fresh);
         // A cached copy may be old at startup: report that only if no server responds soon.
         let live = seen.wait_for(|known| known.source == Source::Live);
         let _late = timeout(limits::CONFIG_START.into(), live).await.is_err();
@@ -300,8 +300,8 @@ impl StalenessMonitor {
             let age = self.clock.now().since(since);
             let is_stale = !is_live && age >= self.bound;
             let now = if is_stale { Freshness::Stale { since } } else { Freshness::Fresh };
-            if now != told {
-                told = now;
+            if now != reported {
+                reported = now;
                 self.known.send_if_modified(|known| std::mem::replace(&mut known.freshness, now) != now);
                 if let Some(call) = &mut self.call {
                     call(now);

@@ -66,18 +66,18 @@ impl Document {
             self.log = news.log.as_str().into();
         }
         (self.epoch, self.event, self.release) = (news.epoch, news.event, news.release);
-        let told: BTreeMap<ConfigKey, Arc<ValueRow>> =
+        let received: BTreeMap<ConfigKey, Arc<ValueRow>> =
             news.values.into_iter().map(|row| (row.key.clone(), Arc::new(row))).collect();
         let mut gone = news.gone;
         if news.whole {
-            gone.extend(self.values.keys().filter(|key| !told.contains_key(*key)).cloned());
+            gone.extend(self.values.keys().filter(|key| !received.contains_key(*key)).cloned());
         }
         for key in gone {
             if let Some(before) = self.values.remove(&key) {
                 keys.push(KeyChange { key, before: Some(before), after: None });
             }
         }
-        for (key, row) in told {
+        for (key, row) in received {
             let before = self.values.get(&key).cloned();
             if before.as_ref() != Some(&row) {
                 self.values.insert(key.clone(), row.clone());

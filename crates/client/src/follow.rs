@@ -112,7 +112,7 @@ impl Publisher {
                 call(&change);
             }
             // There may be no receivers.
-            let _told = self.feed.send((step, Arc::new(change)));
+            let _sent = self.feed.send((step, Arc::new(change)));
         }
     }
 
@@ -234,16 +234,16 @@ impl Follower {
         }
     }
 
-    fn query(&self, patience: Wait) -> WatchQuery {
+    fn query(&self, wait: Wait) -> WatchQuery {
         let held = self.publisher.document();
-        let is_told = held.event > EventId::ZERO;
+        let has_cursor = held.event > EventId::ZERO;
         WatchQuery {
-            after: is_told.then_some(held.event),
-            epoch: is_told.then_some(held.epoch),
-            log: (is_told && !held.log.is_empty()).then(|| held.log.to_string()),
+            after: has_cursor.then_some(held.event),
+            epoch: has_cursor.then_some(held.epoch),
+            log: (has_cursor && !held.log.is_empty()).then(|| held.log.to_string()),
             prefix: self.prefix.clone(),
             client: self.client.clone(),
-            wait: patience == Wait::ForNews,
+            wait: wait == Wait::ForNews,
         }
     }
 
@@ -270,8 +270,8 @@ impl Follower {
     }
 
     /// Reads the changes since the last page; a server of another log sends all values.
-    async fn page(&mut self, server: &dyn Server, patience: Wait) -> Result<usize, FollowError> {
-        let page = server.page(&self.query(patience)).await?;
+    async fn page(&mut self, server: &dyn Server, wait: Wait) -> Result<usize, FollowError> {
+        let page = server.page(&self.query(wait)).await?;
         let brought = page.news.len();
         self.publisher.take_page(page)?;
         Ok(brought)

@@ -30,8 +30,8 @@ pub enum Keys {
 pub fn write(document: &Document, format: Format, keys: Keys) -> Result<Written, Unwritable> {
     let fields = match (format, keys) {
         (Format::Env, _) => for_variables(document),
-        (_, Keys::Levels) => formats::levels(told(document))?,
-        (Format::Toml, Keys::Whole) => told(document),
+        (_, Keys::Levels) => formats::levels(public_fields(document))?,
+        (Format::Toml, Keys::Whole) => public_fields(document),
         (Format::Json | Format::Yaml, Keys::Whole) => json(document),
     };
     formats::write(format, &fields)
@@ -43,14 +43,14 @@ pub fn json(document: &Document) -> Fields {
 }
 
 /// The values that clients receive: all but secrets.
-fn told(document: &Document) -> Fields {
-    let told = document.values.iter().filter(|(_, row)| row.kind != ValueKind::Secret);
-    told.map(|(key, row)| (key.to_string(), row.value.clone())).collect()
+fn public_fields(document: &Document) -> Fields {
+    let public = document.values.iter().filter(|(_, row)| row.kind != ValueKind::Secret);
+    public.map(|(key, row)| (key.to_string(), row.value.clone())).collect()
 }
 
 fn for_variables(document: &Document) -> Fields {
-    let told = document.values.iter().filter(|(_, row)| row.kind != ValueKind::Secret);
-    told.map(|(key, row)| (key.to_string(), dotenv::value(row.kind, &row.value))).collect()
+    let public = document.values.iter().filter(|(_, row)| row.kind != ValueKind::Secret);
+    public.map(|(key, row)| (key.to_string(), dotenv::value(row.kind, &row.value))).collect()
 }
 
 /// The raw bytes of a value, as in its own file.

@@ -73,7 +73,7 @@ impl Heartbeat {
 
     /// Sends a heartbeat to the first server that accepts it, each within this time, and returns the reported
     /// release.
-    async fn say(&mut self, patience: Duration) -> u32 {
+    async fn say(&mut self, time_limit: Duration) -> u32 {
         let document = self.known.borrow().document.clone();
         let (event, release) = (document.event, document.release);
         let trouble = self.trouble.borrow_and_update().as_deref().map(short);
@@ -84,7 +84,7 @@ impl Heartbeat {
             self.heard.get_or_insert_with(|| word.clone());
         }
         for place in 0..self.servers.len() {
-            if let Ok(Ok(())) = timeout(patience, self.servers[place].say(&word)).await {
+            if let Ok(Ok(())) = timeout(time_limit, self.servers[place].say(&word)).await {
                 self.heard = Some(word);
                 self.servers.rotate_left(place);
                 break;

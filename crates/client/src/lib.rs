@@ -33,7 +33,7 @@ mod snapshot;
 
 pub use crate::snapshot::{Changes, Config, Freshness, Known, Source, Trouble};
 pub use bootstrap::BootstrapError;
-pub use client::{Client, Doors, OpenError, Settings};
+pub use client::{Client, OpenError, Platform, Settings};
 pub use document::{Change, Document, KeyChange};
 pub use read::{Answer, ReadError};
 pub use server::{News, Remote, Server};

@@ -141,9 +141,9 @@ impl Config {
     /// Reports a problem with the newest release to the servers, or clears it. A rollout pauses if too many clients are
     /// unhealthy. Needs a client id.
     pub fn say(&self, trouble: Option<&str>) {
-        self.trouble.send_if_modified(|said| {
-            let is_new = said.as_deref() != trouble;
-            *said = trouble.map(str::to_owned);
+        self.trouble.send_if_modified(|current| {
+            let is_new = current.as_deref() != trouble;
+            *current = trouble.map(str::to_owned);
             is_new
         });
     }
@@ -159,8 +159,8 @@ impl Config {
     /// The freshness of the values: now, and whenever it changes.
     pub fn freshness(&self) -> impl Stream<Item = Freshness> + Send + use<> {
         let begin = (self.known.clone(), None);
-        futures_util::stream::unfold(begin, |(mut known, told)| async move {
-            let now = known.wait_for(|known| Some(known.freshness) != told).await.ok()?.freshness;
+        futures_util::stream::unfold(begin, |(mut known, reported)| async move {
+            let now = known.wait_for(|known| Some(known.freshness) != reported).await.ok()?.freshness;
             Some((now, (known, Some(now))))
         })
     }

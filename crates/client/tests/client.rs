@@ -4,7 +4,7 @@
 use api::{ClientError, ClientWord, Code, ConfigNews, ConfigNewsPage, Problem, ValueRow, WatchQuery};
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use holdfast_client::{Client, Config, Doors, Freshness, News, ReadError, Server, Settings, Source};
+use holdfast_client::{Client, Config, Freshness, News, Platform, ReadError, Server, Settings, Source};
 use rt::{Clock, SimRandom};
 use std::{
     collections::BTreeMap,
@@ -256,8 +256,9 @@ fn settings(dir: Option<&Path>) -> Settings {
 
 fn open(settings: Settings, servers: &[Arc<Fake>], clock: &Arc<TokioClock>) -> (Client, Config) {
     let servers = servers.iter().map(|server| server.clone() as Arc<dyn Server>).collect();
-    let doors = Doors { clock: clock.clone(), random: Arc::new(SimRandom::new(1)), ..Doors::default() };
-    Client::open(settings, servers, doors).expect("opened")
+    let platform =
+        Platform { clock: clock.clone(), random: Arc::new(SimRandom::new(1)), ..Platform::default() };
+    Client::open(settings, servers, platform).expect("opened")
 }
 
 fn begin((client, config): (Client, Config)) -> Running {

@@ -538,7 +538,8 @@ fn serve(
     let summary =
         format!("{} of {} events reached {}", delivered.len(), delivered.len() + given_up.len(), found.name);
     let mut events = vec![Event::Webhook(WebhookEvent::Served { webhook, delivered, given_up })];
-    if let Some(why) = last.filter(|_| in_a_row >= limits::WEBHOOK_PATIENCE && found.suspended.is_none()) {
+    if let Some(why) = last.filter(|_| in_a_row >= limits::WEBHOOK_SUSPEND_AFTER && found.suspended.is_none())
+    {
         let why = format!("{in_a_row} events in a row were not delivered, the last one because {why}").into();
         events.push(Event::Webhook(WebhookEvent::Suspended { webhook, why }));
     }

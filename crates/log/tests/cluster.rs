@@ -14,7 +14,7 @@ use conformance_suite as conformance;
 use holdfast_log::{
     AppendError, AppendFuture, Batch, Head, Kind, Log, ReadError, Record, SnapshotError, SnapshotWriter,
     cluster::{
-        ChangeError, ClusterLog, Denied, Failover, HandOverError, Member, Options, Promotion, Said,
+        ChangeError, ClusterLog, Denied, Failover, HandOverError, Member, Options, PreVote, Promotion,
         TransportError, Unfit, recover,
     },
     wal::{self, Wal},
@@ -658,17 +658,17 @@ fn a_member_from_an_older_copy_of_its_directory_is_refused() {
     leader.append(EventId::ZERO, event("it acknowledges this")).wait().expect("written");
     cluster.board.level(&leader);
     // Its peers know of its later incarnation.
-    let said = cluster.runtime.block_on(cluster.board.member(node).validate()).said;
-    assert!(said.values().all(|said| !matches!(said, Said::Silent(_))), "{said:?}");
+    let said = cluster.runtime.block_on(cluster.board.member(node).validate()).answers;
+    assert!(said.values().all(|said| !matches!(said, PreVote::Silent(_))), "{said:?}");
     cluster.stop(node);
     std::fs::remove_dir_all(&dir).expect("removed");
     std::fs::rename(&copy, &dir).expect("moved");
     cluster.start(node);
     let stale = cluster.board.member(node);
     // The copy was started as often as the original was: it is taken for its twin.
-    let said = cluster.runtime.block_on(stale.validate()).said;
+    let said = cluster.runtime.block_on(stale.validate()).answers;
     for said in said.values() {
-        let Said::Silent(TransportError::Refused(why)) = said else { panic!("{said:?}") };
+        let PreVote::Silent(TransportError::Refused(why)) = said else { panic!("{said:?}") };
         assert!(why.contains("copy of its directory"), "{why}");
     }
     leader.append(EventId::new(1), event("without it")).wait().expect("the others are a majority");

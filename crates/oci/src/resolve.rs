@@ -7,7 +7,7 @@ use crate::{
     digest_check::digest_of,
     manifest::{Document, choose},
     registries::now,
-    source::Place,
+    source::Backend,
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -89,14 +89,14 @@ async fn pin(source: &Source, platform: &Platform) -> Result<Digest, FetchError>
 /// The manifest or index to which the reference points.
 async fn first(source: &Source) -> Result<(Digest, Vec<u8>), FetchError> {
     match &source.0 {
-        Place::Registry(registry) => match registry.digest() {
+        Backend::Registry(registry) => match registry.digest() {
             Some(digest) => Ok((digest.clone(), source.checked(digest).await?)),
             None => {
                 let bytes = registry.document(&registry.wanted()).await?;
                 Ok((digest_of(&bytes), bytes))
             }
         },
-        Place::Layout(layout) => {
+        Backend::Layout(layout) => {
             let bytes = layout.index().await?;
             let Document::Index(entries) = source.parse("index.json", &bytes)? else {
                 return Err(source.invalid("index.json", "it is no index"));

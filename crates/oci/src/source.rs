@@ -25,9 +25,9 @@ pub enum Standing {
 }
 
 /// The registry or layout of an image.
-pub struct Source(pub(crate) Place);
+pub struct Source(pub(crate) Backend);
 
-pub(crate) enum Place {
+pub(crate) enum Backend {
     Registry(Box<Registry>),
     Layout(Layout),
 }
@@ -50,17 +50,17 @@ impl Source {
         })?;
         Ok(Self(match parsed {
             Reference::Registry(name) => {
-                Place::Registry(Box::new(Registry::new(name, registries, standing, login)?))
+                Backend::Registry(Box::new(Registry::new(name, registries, standing, login)?))
             }
-            Reference::Layout(name) => Place::Layout(Layout::new(name, standing)),
+            Reference::Layout(name) => Backend::Layout(Layout::new(name, standing)),
         }))
     }
 
     /// The name of the registry or layout, for messages.
     pub fn place(&self) -> &str {
         match &self.0 {
-            Place::Registry(registry) => registry.place(),
-            Place::Layout(layout) => layout.place(),
+            Backend::Registry(registry) => registry.place(),
+            Backend::Layout(layout) => layout.place(),
         }
     }
 
@@ -142,7 +142,7 @@ impl Source {
         into: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), FetchError> {
         match &self.0 {
-            Place::Registry(registry) => {
+            Backend::Registry(registry) => {
                 let mut failures = 0;
                 while check.received() < wanted.size || wanted.size == 0 {
                     let before = check.received();
@@ -167,7 +167,7 @@ impl Source {
                     tokio::time::sleep(pause_after(failures)).await;
                 }
             }
-            Place::Layout(layout) => {
+            Backend::Layout(layout) => {
                 let mut file = layout.blob(&wanted.digest).await?;
                 let (mut buffer, mut known) = (vec![0; BUFFER], check.received());
                 loop {
@@ -182,7 +182,7 @@ impl Source {
         into.flush().await.map_err(|source| self.store(source))?;
         match (check.finish(), &self.0) {
             // The error may come from a mirror. The next attempt uses the registry itself.
-            (Err(FetchError::Mismatch { .. }), Place::Registry(registry)) if registry.pause_mirrors() => {
+            (Err(FetchError::Mismatch { .. }), Backend::Registry(registry)) if registry.pause_mirrors() => {
                 Err(FetchError::unreachable(self.place(), "one of its mirrors sent wrong content"))
             }
             (result, _) => result,
@@ -225,8 +225,8 @@ impl Source {
     /// Fetches and checks a manifest or index.
     pub(crate) async fn checked(&self, digest: &Digest) -> Result<Vec<u8>, FetchError> {
         let bytes = match &self.0 {
-            Place::Registry(registry) => registry.document(digest.as_str()).await?,
-            Place::Layout(layout) => layout.document(digest).await?,
+            Backend::Registry(registry) => registry.document(digest.as_str()).await?,
+            Backend::Layout(layout) => layout.document(digest).await?,
         };
         let found = digest_of(&bytes);
         if found == *digest {

@@ -39,7 +39,7 @@ boundaries! {
     /// The candidate of a promotion is about to ask the first voter.
     PromotionAsked = "promotion.asked",
     /// One more voter has answered the candidate, or is silent.
-    PromotionTold = "promotion.told",
+    PromotionAnswered = "promotion.told",
     /// A majority would vote for the candidate.
     PromotionValidated = "promotion.validated",
     /// The candidate's epoch is committed, but not reported yet.
@@ -71,7 +71,7 @@ boundaries! {
     /// It is committed, as another member has learnt.
     EpochLearned = "epoch.learned",
     /// The target of a handover knows why it is to lead.
-    HandoverTold = "handover.told",
+    HandoverAnnounced = "handover.told",
     /// The target has noted why it is to lead, and not answered.
     HandoverExpected = "handover.expected",
     /// The old leader has answered its requests in flight and accepts no new ones.

@@ -174,9 +174,9 @@ impl SimTasks {
 
     /// Starts a task of this process. One that was killed starts nothing any more.
     pub fn spawn_in<F: Future + 'static>(&self, process: Process, future: F) -> JoinHandle<F::Output> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let task = self.0.next.replace(self.0.next.get() + 1);
-        let handle = JoinHandle::of_sim(task, told);
+        let handle = JoinHandle::of_sim(task, receiver);
         if self.0.killed.borrow().contains(&process) {
             return handle;
         }

@@ -46,16 +46,16 @@ impl<T> Future for JoinHandle<T> {
                 let gone = |error: tokio::task::JoinError| TaskGone { panicked: error.is_panic() };
                 Pin::new(handle).poll(context).map(|result| result.map_err(gone))
             }
-            Kind::Sim(_, told) => {
-                Pin::new(told).poll(context).map(|result| result.map_err(|_| TaskGone { panicked: false }))
-            }
+            Kind::Sim(_, receiver) => Pin::new(receiver)
+                .poll(context)
+                .map(|result| result.map_err(|_| TaskGone { panicked: false })),
         }
     }
 }
 
 impl<T> JoinHandle<T> {
-    pub(crate) fn of_sim(task: u64, told: oneshot::Receiver<T>) -> Self {
-        Self(Kind::Sim(task, told))
+    pub(crate) fn of_sim(task: u64, receiver: oneshot::Receiver<T>) -> Self {
+        Self(Kind::Sim(task, receiver))
     }
 
     /// Stops the task at its next await.

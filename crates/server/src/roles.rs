@@ -1,5 +1,6 @@
 //! Converts roles from the domain to the API.
 
+use api::TokenRole;
 use domain::Role;
 
 /// None for the roles of nodes and join tokens.

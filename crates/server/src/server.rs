@@ -12,7 +12,7 @@ use crate::{
     secret::Secret,
     webhooks::{self, Webhooks},
 };
-use api::{Fingerprint, Place};
+use api::{Fingerprint, ServerAddress};
 use domain::{Actor, ClusterCommand, Command, NewToken};
 use egress::Policy;
 use log::Log;
@@ -374,7 +374,7 @@ fn url(listen: SocketAddr, pin: Option<Fingerprint>) -> String {
     // A server on all addresses is reached on loopback.
     let own: IpAddr = if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
     let reached = if listen.ip().is_unspecified() { SocketAddr::new(own, listen.port()) } else { listen };
-    Place { url: format!("https://{reached}"), pin }.to_string()
+    ServerAddress { url: format!("https://{reached}"), pin }.to_string()
 }
 
 /// Opens the log; during a repair `listener` reports the progress.

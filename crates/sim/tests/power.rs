@@ -26,7 +26,7 @@ fn at_each(cut: impl Fn(u64) -> Cut, first: u64, expected: impl Fn(&CutShort) ->
             assert!(
                 expected(&came),
                 "{operation}, {seed}: {:?}, moved: {}\n{}",
-                came.said,
+                came.promotion_result,
                 came.moved,
                 story()
             );
@@ -44,7 +44,7 @@ fn at_each(cut: impl Fn(u64) -> Cut, first: u64, expected: impl Fn(&CutShort) ->
 
 /// A promotion that was reported as successful must have taken effect.
 fn true_to_its_word(came: &CutShort) -> bool {
-    !matches!(came.said, Some(Promotion::Succeeded(_))) || came.moved
+    !matches!(came.promotion_result, Some(Promotion::Succeeded(_))) || came.moved
 }
 
 fn during(victim: Victim, failover: Failover) -> (u64, u64) {
@@ -75,7 +75,8 @@ fn fm_p2_power_loss_at_each_write_of_an_election_leaves_one_authority() {
 fn fm_p3_power_loss_of_everybody_after_a_promotion_keeps_the_new_authority() {
     for victim in [Victim::Candidate, Victim::Voter] {
         let cut = |operation| Cut { failover: Failover::Operator, victim, when: When::After(operation) };
-        let stays = |came: &CutShort| came.moved && matches!(came.said, Some(Promotion::Succeeded(_)));
+        let stays =
+            |came: &CutShort| came.moved && matches!(came.promotion_result, Some(Promotion::Succeeded(_)));
         let (operations, _) = at_each(cut, 0, stays);
         assert!(operations >= 1, "{operations}");
     }

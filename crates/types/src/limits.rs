@@ -627,7 +627,7 @@ pub const CONFIG_SCHEMA_STEPS: usize = 20_000;
 /// decisions.
 pub const CONFIG_SCHEMA_WORK: u64 = 100_000_000;
 /// The same for a value whose violations are reported with their paths, which takes memory for each step.
-pub const CONFIG_SCHEMA_TOLD: u64 = 200_000;
+pub const CONFIG_SCHEMA_EXPLAIN_STEPS: u64 = 200_000;
 /// Approximate bytes of all compiled patterns of a schema.
 pub const CONFIG_SCHEMA_PATTERNS: usize = 32 << 20;
 /// Bytes of schemas compiled for one command, on their first use by a server. Each byte takes a few hundred nanoseconds
@@ -680,7 +680,7 @@ pub const WEBHOOK_NOTED: DurationMs = DurationMs::from_secs(2);
 /// Times that one event is sent before it is given up.
 pub const WEBHOOK_TRIES: u32 = 12;
 /// Events that were given up in a row, after which a webhook is suspended.
-pub const WEBHOOK_PATIENCE: u32 = 3;
+pub const WEBHOOK_SUSPEND_AFTER: u32 = 3;
 /// The first retry delay of an event; each further one is roughly twice as long.
 pub const WEBHOOK_AGAIN: DurationMs = DurationMs::from_secs(1);
 /// The longest of those waits, as a multiple of the first. A webhook that is suspended is tried as often.

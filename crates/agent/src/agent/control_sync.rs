@@ -100,7 +100,7 @@ impl Inner {
         loop {
             let images = self.shared.images.stored();
             let is_known = |(known, at): &(StoredImages, Instant)| {
-                *known == images && at.elapsed() < Duration::from(limits::IMAGES_TOLD)
+                *known == images && at.elapsed() < Duration::from(limits::IMAGES_REPORT_EVERY)
             };
             let new_images = (!sent.as_ref().is_some_and(is_known)).then_some(images);
             let lease = Lease {

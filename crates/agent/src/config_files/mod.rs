@@ -17,7 +17,7 @@ use crate::{
         rootfs,
     },
 };
-use client::{Client, Config, Doors, Settings, Source};
+use client::{Client, Config, Platform, Settings, Source};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -198,7 +198,7 @@ impl ConfigFiles {
             ..Settings::new(org.clone(), namespace.clone())
         };
         let servers = self.link.config(org, namespace);
-        let opened = rt::blocking(move || Client::open(settings, servers, Doors::default())).await;
+        let opened = rt::blocking(move || Client::open(settings, servers, Platform::default())).await;
         let (client, config) = opened.ok()?.expect("only a bootstrap file can be invalid, and there is none");
         let end = CancellationToken::new();
         state.tasks.spawn(client.run(end.clone()));
@@ -327,7 +327,7 @@ mod tests {
         let namespace: NamespacePath = "shop/prod".parse().expect("a namespace");
         let org = "main".parse().expect("a name");
         let settings = Settings { client: "node".parse().ok(), ..Settings::new(org, namespace.clone()) };
-        let opened = Client::open(settings, vec![Arc::new(TestServer(sender))], Doors::default());
+        let opened = Client::open(settings, vec![Arc::new(TestServer(sender))], Platform::default());
         let (client, config) = opened.expect("opened");
         let running = tokio::spawn(client.run(CancellationToken::new()));
         // A file is where the directories of sets are to be.

@@ -49,8 +49,8 @@ struct Book {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     boot: Option<String>,
     /// The log that gets the reports, and the generation of its last adoption. Missing before the first plan.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    told: Option<(String, Generation)>,
+    #[serde(rename = "told", default, skip_serializing_if = "Option::is_none")]
+    reports_to: Option<(String, Generation)>,
     instances: BTreeMap<InstanceId, Account>,
 }
 
@@ -164,12 +164,12 @@ impl Journal {
     /// for the previous log get no report, because this log may want them to run.
     pub(crate) fn report_to(&self, plan: &NodePlan, at: Timestamp) {
         let since = plan.adoption.as_ref().map_or(Generation::ZERO, |adoption| adoption.since);
-        let told = (plan.cluster.clone(), since);
+        let reports_to = (plan.cluster.clone(), since);
         let mut book = self.book.lock();
-        if book.told.as_ref() == Some(&told) {
+        if book.reports_to.as_ref() == Some(&reports_to) {
             return;
         }
-        book.told = Some(told);
+        book.reports_to = Some(reports_to);
         if since > Generation::ZERO {
             for (id, account) in &mut book.instances {
                 account.pending.clear();
@@ -268,7 +268,7 @@ fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
                     version: VERSION,
                     floor: 0,
                     boot: None,
-                    told: None,
+                    reports_to: None,
                     instances: BTreeMap::new(),
                 };
             }

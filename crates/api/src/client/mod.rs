@@ -8,7 +8,7 @@ pub(crate) mod session;
 mod streams;
 
 use crate::{
-    Code, ConfigNewsPage, Fingerprint, Place, Problem, SseError, WatchQuery, local_socket,
+    Code, ConfigNewsPage, Fingerprint, Problem, ServerAddress, SseError, WatchQuery, local_socket,
     server_address::pinned,
 };
 use bytes::Bytes;
@@ -170,10 +170,10 @@ impl std::fmt::Debug for Wire {
 
 impl Wire {
     pub(crate) fn new(server: &str, secret: Option<String>, timeout: Duration) -> Result<Self, ClientError> {
-        let place = server.parse::<Place>();
+        let place = server.parse::<ServerAddress>();
         let place = place.map_err(|why| ClientError::NotSent { server: server.to_owned(), why })?;
         let local = place.local().map(|address| Arc::new((address, local_socket::path(address))));
-        let Place { url: server, pin } = place;
+        let ServerAddress { url: server, pin } = place;
         let not_sent = |why: String| ClientError::NotSent { server: server.clone(), why };
         // Fails only if a provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -195,7 +195,7 @@ impl Wire {
 
     /// The server's URL with its fingerprint, as [`Self::new`] takes it.
     pub(crate) fn place(&self) -> String {
-        Place { url: self.server.clone(), pin: self.pin }.to_string()
+        ServerAddress { url: self.server.clone(), pin: self.pin }.to_string()
     }
 
     /// A call with a timeout.
@@ -342,9 +342,9 @@ impl Wire {
     pub(crate) async fn news(&self, path: &str, query: &WatchQuery) -> Result<ConfigNewsPage, ClientError> {
         let request = self.dress(self.streams.get(format!("{}{path}", self.server))).query(query);
         // A long poll is silent until there are changes.
-        let patience = if query.wait { limits::STREAM_SILENCE } else { limits::CONFIG_ANSWER };
-        let response = tokio::time::timeout(patience.into(), self.send(request)).await.map_err(|_| {
-            let why = format!("it did not answer within {patience}");
+        let timeout = if query.wait { limits::STREAM_SILENCE } else { limits::CONFIG_ANSWER };
+        let response = tokio::time::timeout(timeout.into(), self.send(request)).await.map_err(|_| {
+            let why = format!("it did not answer within {timeout}");
             ClientError::Unknown { server: self.server.clone(), why }
         })??;
         let status = response.status();

@@ -222,7 +222,7 @@ pub struct ChangeStepRow {
 
 impl ChangeStepRow {
     /// The display name of the step, such as `break-glass`.
-    pub fn told(&self) -> String {
+    pub fn label(&self) -> String {
         self.what.replace('_', "-")
     }
 }

@@ -170,7 +170,7 @@ impl Schema {
             return None;
         }
         // An error holds those of every tried branch for every part, which for a large value would fill the memory.
-        let is_short = ready.steps(key, value) <= limits::CONFIG_SCHEMA_TOLD;
+        let is_short = ready.steps(key, value) <= limits::CONFIG_SCHEMA_EXPLAIN_STEPS;
         let error = is_short.then(|| ready.validator.validate(&object).err()).flatten();
         let Some(error) = error else {
             return violation("it is not as it has to be, and too large to say where".to_owned());

@@ -49,13 +49,13 @@ pub(crate) fn decide(
 }
 
 /// The app and environment of an apply, and the events that create them if they are new.
-struct Place {
+struct Target {
     app: AppId,
     env: EnvId,
     events: Vec<Event>,
 }
 
-fn place(state: &State, org: OrgId, app: &Name, env: &Name, context: &Context) -> Result<Place, Rejection> {
+fn place(state: &State, org: OrgId, app: &Name, env: &Name, context: &Context) -> Result<Target, Rejection> {
     state.has_org(org)?;
     let mut events = Vec::new();
     let app_id = state.app_names.get(&(org, app.clone())).copied().unwrap_or_else(|| {
@@ -68,7 +68,7 @@ fn place(state: &State, org: OrgId, app: &Name, env: &Name, context: &Context) -
         events.push(Event::EnvironmentCreated { env: id, app: app_id, name: env.clone() });
         id
     });
-    Ok(Place { app: app_id, env: env_id, events })
+    Ok(Target { app: app_id, env: env_id, events })
 }
 
 /// The address of a release: SHA-256 over its manifest, in the first form that can say it, and its image's digest. So
@@ -113,7 +113,7 @@ fn apply(
 ) -> Result<Decision, Rejection> {
     manifest.check()?;
     requirements::config(state, org, manifest)?;
-    let Place { app, env, mut events } = place(state, org, &manifest.app, env_name, context)?;
+    let Target { app, env, mut events } = place(state, org, &manifest.app, env_name, context)?;
     let existing = state.envs.get(&env);
     let content = content(manifest, image);
     let is_same = |id: &ReleaseId| state.releases.get(id).is_some_and(|known| known.content == content);

@@ -136,12 +136,12 @@ fn remove(state: &State, id: NodeId, shown: &Content, confirmed: &Confirmed) -> 
         return refuse(is, "be removed: disable it first");
     }
     let holds = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
-    let is_said_off = confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
+    let is_declared_off = confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
     match node.health {
         NodeHealth::Reachable if holds > 0 => {
             return refuse(format!("still stopping {holds} instances"), "be removed yet");
         }
-        NodeHealth::Offline if !is_said_off => {
+        NodeHealth::Offline if !is_declared_off => {
             return refuse("offline".to_owned(), "be removed until you confirm that it is off");
         }
         NodeHealth::Reachable | NodeHealth::Offline => {}

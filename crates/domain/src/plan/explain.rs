@@ -5,7 +5,7 @@ use super::{
     liveness::suspicion,
     placement::Fleet,
     rollout::{ask, short, unfinished},
-    survey::{Group, Mode, Seat, Survey},
+    survey::{Group, Mode, Replica, Survey},
 };
 use crate::{
     deploys::{DeployFailure, DeployKind},
@@ -218,18 +218,18 @@ pub(super) fn waiting(survey: &Survey<'_>) -> String {
 
 fn process_line(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
     let mut troubles = troubles(survey, name, group);
-    let ready = group.keep.iter().chain(&group.old).filter(|seat| seat.ready()).count();
+    let ready = group.keep.iter().chain(&group.old).filter(|replica| replica.ready()).count();
     let is_well = troubles.is_empty() && (group.is_rolled(survey.now) || matches!(survey.mode, Mode::Idle));
-    let crashes = group.keep.iter().chain(&group.old).filter(|seat| seat.ready());
-    let crashes: Vec<(&Seat<'_>, &Crash)> =
-        crashes.filter_map(|seat| Some((seat, seat.instance.recent_crash(survey.now)?))).collect();
+    let crashes = group.keep.iter().chain(&group.old).filter(|replica| replica.ready());
+    let crashes: Vec<(&Replica<'_>, &Crash)> =
+        crashes.filter_map(|replica| Some((replica, replica.instance.recent_crash(survey.now)?))).collect();
     if is_well && crashes.is_empty() {
         return None;
     }
     let is_looping = crashes.iter().any(|(_, crash)| crash.in_a_row > 1);
-    troubles.extend(crashes.iter().take(NAMED).map(|(seat, crash)| crash_text(seat, crash)));
-    let seats = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
-    let since = seats.into_iter().flatten().map(|seat| seat.instance.changed).max();
+    troubles.extend(crashes.iter().take(NAMED).map(|(replica, crash)| crash_text(replica, crash)));
+    let replicas = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
+    let since = replicas.into_iter().flatten().map(|replica| replica.instance.changed).max();
     let since = since.unwrap_or(survey.env.changed);
     Some(Difference {
         severity: if is_well && !is_looping { Severity::Info } else { Severity::Problem },
@@ -242,22 +242,22 @@ fn process_line(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<D
 }
 
 /// A crash of one that is ready again.
-fn crash_text(seat: &Seat<'_>, crash: &Crash) -> String {
+fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
     let times =
         if crash.in_a_row > 1 { format!("{} times in a row", crash.in_a_row) } else { "once".to_owned() };
     let detail = if crash.detail.is_empty() { String::new() } else { format!(": {}", crash.detail) };
-    let (id, at, reason) = (short(seat.id), crash.at, crash.reason);
+    let (id, at, reason) = (short(replica.id), crash.at, crash.reason);
     format!("{id} ended by itself {times}, last at {at}, {reason}{detail}, and is ready again")
 }
 
 /// Everything that keeps a process from being as wanted.
 fn troubles(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Vec<String> {
     let mut texts = Vec::new();
-    let unready = group.keep.iter().filter(|seat| !seat.available || !seat.is_stable(survey.now));
-    let old = group.old.iter().filter(|seat| !seat.ready());
+    let unready = group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(survey.now));
+    let old = group.old.iter().filter(|replica| !replica.ready());
     let others = old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
-    let named: Vec<&Seat<'_>> = unready.chain(others).collect();
-    texts.extend(named.iter().take(NAMED).map(|seat| seat_text(survey, seat)));
+    let named: Vec<&Replica<'_>> = unready.chain(others).collect();
+    texts.extend(named.iter().take(NAMED).map(|replica| replica_text(survey, replica)));
     if named.len() > NAMED {
         texts.push(format!("and {} more like these", named.len() - NAMED));
     }
@@ -294,17 +294,17 @@ fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<S
     Some(format!("{unplaced}{hint}"))
 }
 
-fn seat_text(survey: &Survey<'_>, seat: &Seat<'_>) -> String {
-    let instance = seat.instance;
+fn replica_text(survey: &Survey<'_>, replica: &Replica<'_>) -> String {
+    let instance = replica.instance;
     let node = survey.state.nodes.get(&instance.node);
-    let mut text = format!("{} {}", short(seat.id), format!("{:?}", instance.state).to_lowercase());
+    let mut text = format!("{} {}", short(replica.id), format!("{:?}", instance.state).to_lowercase());
     if let Some(node) = node {
         text.push_str(&format!(" on {}", node.name));
     }
     match instance.state {
         InstanceState::Ready => {
             let behind = survey.edges.behind(instance.routed);
-            match seat.stable.filter(|at| behind.is_empty() && survey.now < *at) {
+            match replica.stable.filter(|at| behind.is_empty() && survey.now < *at) {
                 Some(at) => {
                     let (so_far, all) = (survey.now.since(instance.since), at.since(instance.since));
                     text.push_str(&format!(": stable when ready for {all}, so far {}", so_far.roughly()));
@@ -312,7 +312,7 @@ fn seat_text(survey: &Survey<'_>, seat: &Seat<'_>) -> String {
                 None => text.push_str(&format!(": {}", behind.join(", "))),
             }
         }
-        InstanceState::Draining if survey.edges.holds(seat.id) => {
+        InstanceState::Draining if survey.edges.holds(replica.id) => {
             text.push_str(": connections are still open")
         }
         InstanceState::Draining => {
@@ -337,7 +337,7 @@ fn seat_text(survey: &Survey<'_>, seat: &Seat<'_>) -> String {
         }
     }
     let agent = survey.observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
-    let notes = agent.and_then(|agent| agent.notes.get(&seat.id));
+    let notes = agent.and_then(|agent| agent.notes.get(&replica.id));
     if let Some(note) =
         notes.and_then(|notes| notes.first()).filter(|_| instance.state != InstanceState::Ready)
     {

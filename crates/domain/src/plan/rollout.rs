@@ -14,7 +14,7 @@ use super::{
     Observed, Step,
     edges::edge_nodes,
     placement::{Ask, Fleet, Placed},
-    survey::{Available, Group, Mode, Seat, Survey},
+    survey::{Available, Group, Mode, Replica, Survey},
 };
 use crate::{DeployCommand, InstanceCommand};
 use crate::{
@@ -63,18 +63,18 @@ impl Pass<'_, '_> {
         self.steps.push(Step { command, cause, why: why.into() });
     }
 
-    fn drain(&mut self, seat: &Seat<'_>, why: impl Into<String>) {
+    fn drain(&mut self, replica: &Replica<'_>, why: impl Into<String>) {
         self.push(
-            Command::Instance(InstanceCommand::Drain { instance: seat.id }),
-            seat.instance.changed,
+            Command::Instance(InstanceCommand::Drain { instance: replica.id }),
+            replica.instance.changed,
             why,
         );
     }
 
     fn release_drained(&mut self) {
         let survey = self.survey;
-        for seat in survey.groups.values().flat_map(|group| &group.draining) {
-            let (id, instance) = (seat.id, seat.instance);
+        for replica in survey.groups.values().flat_map(|group| &group.draining) {
+            let (id, instance) = (replica.id, replica.instance);
             // An instance that was never ready was in no edge's plan.
             let unused = !instance.was_ready || survey.edges.acknowledged(instance.routed);
             let gone = unused && !survey.edges.holds(id);
@@ -112,12 +112,12 @@ impl Pass<'_, '_> {
     }
 
     fn withdraw_failed(&mut self) {
-        for seat in self.survey.groups.values().flat_map(|group| &group.failed) {
-            let why = match &seat.instance.reason {
+        for replica in self.survey.groups.values().flat_map(|group| &group.failed) {
+            let why = match &replica.instance.reason {
                 Some((reason, _)) => format!("it can never run: {reason}"),
                 None => "it can never run".to_owned(),
             };
-            self.drain(seat, why);
+            self.drain(replica, why);
         }
     }
 
@@ -169,12 +169,12 @@ impl Pass<'_, '_> {
     }
 
     fn reconcile(&mut self, name: &Name, group: &Group<'_>) {
-        for seat in &group.evicted {
+        for replica in &group.evicted {
             let deleted = self.survey.state.is_deleted(self.survey.env_id);
-            self.drain(seat, if deleted { "its environment is deleted" } else { "its node is disabled" });
+            self.drain(replica, if deleted { "its environment is deleted" } else { "its node is disabled" });
         }
-        for seat in &group.useless {
-            self.drain(seat, "its deploy came to nothing and it does not serve");
+        for replica in &group.useless {
+            self.drain(replica, "its deploy came to nothing and it does not serve");
         }
         let target = match self.survey.mode {
             Mode::Idle => return,
@@ -198,24 +198,24 @@ impl Pass<'_, '_> {
     /// Drains surplus instances, the least useful first.
     fn drain_surplus(&mut self, group: &Group<'_>, target: DeployId, available: &mut Available) {
         let surplus = (group.keep.len() as u32).saturating_sub(group.most);
-        let mut order: Vec<&Seat<'_>> = group.keep.iter().collect();
-        order.sort_by_key(|seat| {
-            let is_stable = seat.is_stable(self.survey.now);
+        let mut order: Vec<&Replica<'_>> = group.keep.iter().collect();
+        order.sort_by_key(|replica| {
+            let is_stable = replica.is_stable(self.survey.now);
             (
-                seat.ready(),
-                seat.available,
+                replica.ready(),
+                replica.available,
                 is_stable,
-                seat.instance.deploy == target,
-                std::cmp::Reverse(seat.id),
+                replica.instance.deploy == target,
+                std::cmp::Reverse(replica.id),
             )
         });
-        for seat in order.into_iter().take(surplus as usize) {
+        for replica in order.into_iter().take(surplus as usize) {
             // A ready instance may serve through an edge that has not reported yet, so it is drained only if enough
             // others are known to be available.
-            if seat.ready() && available.spare(seat).is_none() {
+            if replica.ready() && available.spare(replica).is_none() {
                 continue;
             }
-            self.drain(seat, format!("{} wanted and {} live", group.desired, group.keep.len()));
+            self.drain(replica, format!("{} wanted and {} live", group.desired, group.keep.len()));
         }
     }
 
@@ -246,7 +246,7 @@ impl Pass<'_, '_> {
             group
                 .old
                 .iter()
-                .for_each(|seat| self.drain(seat, "old ones stop before new ones start (recreate)"));
+                .for_each(|replica| self.drain(replica, "old ones stop before new ones start (recreate)"));
         }
     }
 
@@ -254,29 +254,29 @@ impl Pass<'_, '_> {
     fn drain_old(&mut self, group: &Group<'_>, available: &mut Available) {
         let is_proven = group.is_proven(self.survey.now);
         available.least = if is_proven { group.desired } else { group.most };
-        let answered = is_proven && (group.desired == 0 || group.keep.iter().any(Seat::ready));
+        let answered = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
         // If old instances leave no room to try a new one, some are drained: first those that do not serve, then those
         // of a failed deploy. They stay while a new one is on trial, since it may fail.
         let is_untried = group.keep.is_empty();
         let mut excess = if is_untried { group.live().saturating_sub(group.most) } else { 0 };
-        for seat in group.old.iter().filter(|seat| !seat.ready()) {
+        for replica in group.old.iter().filter(|replica| !replica.ready()) {
             if answered {
-                self.drain(seat, "it does not serve and a new one does");
+                self.drain(replica, "it does not serve and a new one does");
             } else if excess > 0 {
                 excess -= 1;
-                self.drain(seat, "it does not serve and leaves no room to try a new one");
+                self.drain(replica, "it does not serve and leaves no room to try a new one");
             }
         }
         let serving = self.survey.env.serving;
-        let mut ready: Vec<&Seat<'_>> = group.old.iter().filter(|seat| seat.ready()).collect();
-        ready.sort_by_key(|seat| serving == Some(seat.instance.deploy));
-        for seat in ready {
+        let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.ready()).collect();
+        ready.sort_by_key(|replica| serving == Some(replica.instance.deploy));
+        for replica in ready {
             if !is_proven && excess == 0 {
                 break;
             }
-            if let Some(left) = available.spare(seat) {
+            if let Some(left) = available.spare(replica) {
                 excess = excess.saturating_sub(1);
-                self.drain(seat, format!("{left} others are available and {} wanted", available.least));
+                self.drain(replica, format!("{left} others are available and {} wanted", available.least));
             }
         }
     }
@@ -315,8 +315,8 @@ pub(super) fn unfinished(survey: &Survey<'_>) -> Vec<String> {
         if group.keep.len() as u32 > group.desired {
             waits.push(format!("{} of {name} are more than wanted", group.keep.len() as u32 - group.desired));
         }
-        for seat in group.draining.iter().filter(|seat| Some(seat.instance.deploy) != rolling) {
-            waits.extend(survey.edges.behind(seat.instance.routed));
+        for replica in group.draining.iter().filter(|replica| Some(replica.instance.deploy) != rolling) {
+            waits.extend(survey.edges.behind(replica.instance.routed));
         }
     }
     for (_, route) in survey.state.routes_of(survey.env_id) {
@@ -357,15 +357,15 @@ pub fn next_wake(state: &State, env: EnvId, observed: &Observed, now: Timestamp)
     {
         times.push(deploy.deadline);
         let kept = survey.groups.values().flat_map(|group| &group.keep);
-        times.extend(kept.filter_map(|seat| seat.stable));
+        times.extend(kept.filter_map(|replica| replica.stable));
     }
     if survey.groups.values().any(|group| survey.room(group) > 0) {
         times.extend(survey.held_until());
     }
     let draining = survey.groups.values().flat_map(|group| &group.draining);
-    times.extend(draining.flat_map(|seat| {
-        let waits = [survey.open_wait(seat.instance), limits::DRAIN_WAIT];
-        waits.map(|wait| drain_end(observed, seat.instance.since, wait))
+    times.extend(draining.flat_map(|replica| {
+        let waits = [survey.open_wait(replica.instance), limits::DRAIN_WAIT];
+        waits.map(|wait| drain_end(observed, replica.instance.since, wait))
     }));
     if !times.is_empty() {
         let silent = edge_nodes(state, observed).map(|(_, _, last)| last.plus(limits::LEASE_OFFLINE));

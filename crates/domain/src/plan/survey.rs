@@ -33,7 +33,7 @@ pub(super) enum Mode<'a> {
 
 /// One instance and what the planner makes of it.
 #[derive(Clone)]
-pub(super) struct Seat<'a> {
+pub(super) struct Replica<'a> {
     pub(super) id: InstanceId,
     pub(super) instance: &'a Arc<Instance>,
     /// Ready, and every edge knows.
@@ -44,7 +44,7 @@ pub(super) struct Seat<'a> {
     pub(super) ways: BTreeSet<RouteId>,
 }
 
-impl Seat<'_> {
+impl Replica<'_> {
     pub(super) fn ready(&self) -> bool {
         self.instance.state == InstanceState::Ready
     }
@@ -71,14 +71,15 @@ pub(super) struct Available {
 
 impl Available {
     /// Removes a seat and returns the remaining count, if enough remain on each of its routes.
-    pub(super) fn spare(&mut self, seat: &Seat<'_>) -> Option<u32> {
+    pub(super) fn spare(&mut self, replica: &Replica<'_>) -> Option<u32> {
         let count = |way: &Option<RouteId>| self.ways.get(way).copied().unwrap_or(0);
-        let left = seat.counted().map(|way| count(&way).saturating_sub(u32::from(seat.available))).min()?;
+        let left =
+            replica.counted().map(|way| count(&way).saturating_sub(u32::from(replica.available))).min()?;
         if left < self.least {
             return None;
         }
-        if seat.available {
-            for way in seat.counted() {
+        if replica.available {
+            for way in replica.counted() {
                 *self.ways.entry(way).or_default() -= 1;
             }
         }
@@ -101,24 +102,24 @@ pub(super) struct Group<'a> {
     /// until then only the old ones serve it.
     pub(super) held: bool,
     /// Live and to stay.
-    pub(super) keep: Vec<Seat<'a>>,
+    pub(super) keep: Vec<Replica<'a>>,
     /// Live, serving or able to, and to be replaced.
-    pub(super) old: Vec<Seat<'a>>,
+    pub(super) old: Vec<Replica<'a>>,
     /// Live, of a failed deploy, and not serving.
-    pub(super) useless: Vec<Seat<'a>>,
+    pub(super) useless: Vec<Replica<'a>>,
     /// Live, and has to stop: its node is disabled, or its environment deleted.
-    pub(super) evicted: Vec<Seat<'a>>,
+    pub(super) evicted: Vec<Replica<'a>>,
     /// Can never run.
-    pub(super) failed: Vec<Seat<'a>>,
+    pub(super) failed: Vec<Replica<'a>>,
     /// Take no new connection; not released yet.
-    pub(super) draining: Vec<Seat<'a>>,
+    pub(super) draining: Vec<Replica<'a>>,
     /// How many draining or doomed instances may still be running.
     pub(super) lingering: u32,
 }
 
 impl Group<'_> {
     pub(super) fn kept_available(&self) -> u32 {
-        self.keep.iter().filter(|seat| seat.available).count() as u32
+        self.keep.iter().filter(|replica| replica.available).count() as u32
     }
 
     pub(super) fn live(&self) -> u32 {
@@ -127,20 +128,21 @@ impl Group<'_> {
 
     pub(super) fn available(&self) -> Available {
         let mut ways = BTreeMap::<Option<RouteId>, u32>::new();
-        for seat in self.keep.iter().chain(&self.old).filter(|seat| seat.available) {
-            seat.counted().for_each(|way| *ways.entry(way).or_default() += 1);
+        for replica in self.keep.iter().chain(&self.old).filter(|replica| replica.available) {
+            replica.counted().for_each(|way| *ways.entry(way).or_default() += 1);
         }
         Available { least: self.desired, ways }
     }
 
     /// Whether one of the instances to keep is stable.
     pub(super) fn is_proven(&self, now: Timestamp) -> bool {
-        self.desired == 0 || self.keep.iter().any(|seat| seat.is_stable(now))
+        self.desired == 0 || self.keep.iter().any(|replica| replica.is_stable(now))
     }
 
     /// All that is wanted is available and stable, and nothing is left to be replaced before cutover.
     pub(super) fn is_rolled(&self, now: Timestamp) -> bool {
-        let relied_on = self.keep.iter().filter(|seat| seat.available && seat.is_stable(now)).count() as u32;
+        let relied_on =
+            self.keep.iter().filter(|replica| replica.available && replica.is_stable(now)).count() as u32;
         (self.desired..=self.most).contains(&(self.keep.len() as u32))
             && relied_on >= self.desired
             && (self.old.is_empty() || self.held)
@@ -207,12 +209,12 @@ impl<'a> Survey<'a> {
         let mut survey =
             Self { state, env_id, env, observed, now, mode, waiting, release, strategy, edges, groups, ways };
         for (id, instance) in state.instances_of(env_id) {
-            survey.seat(id, instance);
+            survey.replica(id, instance);
         }
         Some(survey)
     }
 
-    fn seat(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
+    fn replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
         let available = instance.state == InstanceState::Ready && self.edges.acknowledged(instance.routed);
         let (leaving, useless) = (self.is_leaving(instance), self.is_useless(instance));
         let target = match self.mode {
@@ -239,7 +241,7 @@ impl<'a> Survey<'a> {
         let serves_on =
             !rolling && !recreate && instance.state == InstanceState::Ready && group.ways.is_subset(&ways);
         let is_held = rolling && group.declared && !ways.is_subset(&group.ways);
-        let seat = Seat { id, instance, available, stable, ways };
+        let replica = Replica { id, instance, available, stable, ways };
         let place = match instance.state {
             InstanceState::Stopped => return,
             InstanceState::Failed => &mut group.failed,
@@ -251,7 +253,7 @@ impl<'a> Survey<'a> {
             _ if self.state.is_evicted(instance) => &mut group.evicted,
             _ if useless => &mut group.useless,
             _ if !leaving && (fits || serves_on) => {
-                group.keep.push(seat);
+                group.keep.push(replica);
                 return;
             }
             _ => {
@@ -259,7 +261,7 @@ impl<'a> Survey<'a> {
                 &mut group.old
             }
         };
-        place.push(seat);
+        place.push(replica);
         group.lingering += u32::from(lingers);
     }
 
@@ -328,7 +330,7 @@ impl<'a> Survey<'a> {
     /// Why what is missing would find no place even if what it replaces were gone; `None` if it would.
     pub(super) fn unplaced_alone(&self) -> Option<Unplaced> {
         let kept: BTreeSet<InstanceId> =
-            self.groups.values().flat_map(|group| &group.keep).map(|seat| seat.id).collect();
+            self.groups.values().flat_map(|group| &group.keep).map(|replica| replica.id).collect();
         let mut fleet = Fleet::new(self.state, self.observed, self.now);
         let going = self.state.instances_of(self.env_id).filter(|(id, _)| !kept.contains(id));
         going.filter(|(_, found)| found.holds_memory()).for_each(|(_, found)| fleet.give_back(found));

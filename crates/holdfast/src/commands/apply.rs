@@ -3,7 +3,7 @@
 use super::{follow, registries::with_import};
 use crate::{
     args::{Global, YesArgs},
-    context::{Context, Place},
+    context::{Context, EnvironmentName},
     failure::Failure,
     interrupt, manifest,
     output::{self, Form},
@@ -74,7 +74,8 @@ async fn bring(
     take_ports: BTreeSet<u16>,
     shows: Shows,
 ) -> Result<(), Failure> {
-    let place = Place { org: context.org.clone(), app: manifest.app.clone(), env: context.env.clone() };
+    let place =
+        EnvironmentName { org: context.org.clone(), app: manifest.app.clone(), env: context.env.clone() };
     let mut request = ApplyRequest { env: place.env.clone(), manifest, take_ports, digest: None };
     let plan = context.client.plan(&place.org, &request).await;
     let plan =
@@ -110,7 +111,7 @@ async fn bring(
 }
 
 /// There is nothing to change: nothing is sent. Follows the deploy of this manifest if it is still running.
-async fn nothing_to_do(context: &Context, place: &Place, plan: &PlanAnswer) -> Result<(), Failure> {
+async fn nothing_to_do(context: &Context, place: &EnvironmentName, plan: &PlanAnswer) -> Result<(), Failure> {
     let followed = plan.rolling.filter(|_| context.wait);
     let Some(deploy) = followed else {
         let under_way = plan.rolling.map(|deploy| format!("; it rolls out: {}", place.wait_deploy(deploy)));
@@ -141,7 +142,7 @@ struct Followed<'a> {
     deploy: &'a DeployRow,
 }
 
-fn difference(place: &Place, changes: &[Difference], print: fn(&str)) {
+fn difference(place: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
     if changes.is_empty() {
         print(&format!("{place}: nothing to change"));
         return;

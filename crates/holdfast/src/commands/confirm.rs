@@ -14,7 +14,7 @@ use crate::{
     output::{self, Form},
 };
 pub use api::shell::quoted;
-use api::{ActDone, Came, Client, ClientError, Code, ConfirmedBy, Explained, Outcome, Problem};
+use api::{ActDone, Client, ClientError, Code, ConfirmedBy, Explained, Outcome, Problem, WriteResult};
 use clap::Args;
 use serde_json::{Value as Json, json};
 use std::io::{BufRead, IsTerminal as _, Write};
@@ -219,8 +219,8 @@ async fn send(
     let sent = match action.resolve {
         Resolve::Request => {
             write::once(context, id, &context.resolves(id), call).await.map(|came| match came {
-                Came::Answered(done) => done,
-                Came::Found { state, .. } => {
+                WriteResult::Answered(done) => done,
+                WriteResult::Found { state, .. } => {
                     ActDone { event: state.event, ..ActDone::executed("the log says: executed") }
                 }
             })

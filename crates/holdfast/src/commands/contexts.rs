@@ -102,7 +102,7 @@ fn add(saved: &mut Saved, name: Option<Name>, global: &Global) -> Result<(), Fai
     };
     crate::context::servers(server)
         .iter()
-        .try_for_each(|one| one.parse::<api::Place>().map(drop))
+        .try_for_each(|one| one.parse::<api::ServerAddress>().map(drop))
         .map_err(|why| Failure::usage(why, "holdfast contexts add NAME --server https://HOST:7070"))?;
     match (name, &global.token) {
         (None, Some(token)) => saved.keep(server, token),
@@ -148,8 +148,9 @@ fn share(saved: &Saved) -> Result<(), Failure> {
             "sudo holdfast contexts share",
         ));
     };
-    let said = caller.save(server, token).map_err(|why| Failure::local(format!("it is not saved: {why}")))?;
-    output::note(&said);
+    let message =
+        caller.save(server, token).map_err(|why| Failure::local(format!("it is not saved: {why}")))?;
+    output::note(&message);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use super::instances;
 use crate::{
-    context::{Context, Place},
+    context::{Context, EnvironmentName},
     failure::Failure,
     output,
 };
@@ -11,19 +11,19 @@ use api::{Code, EnvStatus, Explanation, ExplanationLine, InstanceRow, Problem, R
 /// Explains the environment, or the parts of it whose subject has `what` in it.
 pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
     let place = context.place()?;
-    let mut told = context.read(routes::EXPLAIN, &place.names()).await?;
+    let mut explanation = context.read(routes::EXPLAIN, &place.names()).await?;
     if let Some(what) = what {
-        told.lines.retain(|line| line.subject.contains(what));
-        if told.lines.is_empty() {
+        explanation.lines.retain(|line| line.subject.contains(what));
+        if explanation.lines.is_empty() {
             return as_declared(context, &place, what).await;
         }
     }
     if !context.form.is_text() {
-        output::json(&told);
+        output::json(&explanation);
         return Ok(());
     }
-    output::line(&told.summary);
-    for line in &told.lines {
+    output::line(&explanation.summary);
+    for line in &explanation.lines {
         output::line("");
         output::line(&line.subject);
         output::line(&format!("  declared  {}", line.desired));
@@ -39,7 +39,7 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
 }
 
 /// There is no explanation for `what`: it is as declared, or does not exist.
-async fn as_declared(context: &Context, place: &Place, what: &str) -> Result<(), Failure> {
+async fn as_declared(context: &Context, place: &EnvironmentName, what: &str) -> Result<(), Failure> {
     let status = context.read(routes::ENV, &place.names()).await?;
     let instances = context.rows(routes::INSTANCES, &place.names()).await?;
     let things = things(&status, &instances);
@@ -60,9 +60,9 @@ async fn as_declared(context: &Context, place: &Place, what: &str) -> Result<(),
         "" => format!("{}: as declared, {}", line.subject, line.actual),
         why => format!("{}: {}, {why}", line.subject, line.actual),
     };
-    let said: Vec<String> = lines.iter().map(say).collect();
-    context.form.print(&Explanation { summary: said.join("\n"), lines }, || {
-        said.iter().for_each(|line| output::line(line))
+    let texts: Vec<String> = lines.iter().map(say).collect();
+    context.form.print(&Explanation { summary: texts.join("\n"), lines }, || {
+        texts.iter().for_each(|line| output::line(line))
     });
     Ok(())
 }

@@ -4,7 +4,7 @@
 
 use super::write::Executed;
 use crate::{
-    context::{Context, Place},
+    context::{Context, EnvironmentName},
     failure::Failure,
     output::{self, Form, Progress},
 };
@@ -94,7 +94,11 @@ pub async fn print_receipt(context: &Context, done: Executed) -> Result<(), Fail
 }
 
 /// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the receipt.
-pub async fn finish(context: &Context, place: Option<&Place>, done: Executed) -> Result<(), Failure> {
+pub async fn finish(
+    context: &Context,
+    place: Option<&EnvironmentName>,
+    done: Executed,
+) -> Result<(), Failure> {
     let Executed { receipt, unread, since } = done;
     let (mut deploy, mut failure) = (None, None);
     if let Some(place) = place.filter(|_| context.wait) {
@@ -117,7 +121,7 @@ pub async fn finish(context: &Context, place: Option<&Place>, done: Executed) ->
     let done = Done { receipt: &receipt, unread: unread.as_deref(), deploy: deploy.as_ref(), took_ms };
     match context.form {
         Form::Json => output::outcome_json(&done),
-        Form::Text => output::outcome(&told(&done)),
+        Form::Text => output::outcome(&outcome_text(&done)),
     }
     if let (Some(place), None) = (place.filter(|_| context.wait), &failure) {
         note_routes(context, place).await;
@@ -126,7 +130,7 @@ pub async fn finish(context: &Context, place: Option<&Place>, done: Executed) ->
 }
 
 /// Names the routes of an environment that do not serve, as for lack of a certificate: a deploy succeeds all the same.
-pub async fn note_routes(context: &Context, place: &Place) {
+pub async fn note_routes(context: &Context, place: &EnvironmentName) {
     if context.form.is_text()
         && let Ok(status) = context.client.read(routes::ENV, &place.names()).await
     {
@@ -137,7 +141,7 @@ pub async fn note_routes(context: &Context, place: &Place) {
 }
 
 /// The receipt as people read it.
-fn told(done: &Done<'_>) -> String {
+fn outcome_text(done: &Done<'_>) -> String {
     let receipt = done.receipt;
     let events = match (done.unread, receipt.events.as_slice()) {
         (Some(_), _) => format!("as of event {}; its own events could not be read", receipt.event),
@@ -196,14 +200,14 @@ pub fn deploy_failure(deploy: &DeployRow) -> Option<Failure> {
 /// Follows a deploy until it succeeds or fails.
 pub async fn deploy_to_end(
     context: &Context,
-    place: &Place,
+    place: &EnvironmentName,
     deploy: DeployId,
     at_least: EventId,
 ) -> Result<DeployRow, Ended> {
     let deadline = context.deadline(limits::WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
-    let mut said = Vec::new();
+    let mut printed = Vec::new();
     let started = Instant::now();
     let ended = |why| Ended { whether: format!("deploy {deploy} has succeeded"), why };
     loop {
@@ -211,9 +215,9 @@ pub async fn deploy_to_end(
             async || client.read(routes::DEPLOY_ONE, &[&place.org, &place.app, &place.env, &deploy]).await;
         let row = persistently(look, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
         for step in row.steps.iter().filter(|_| context.form.is_text()) {
-            if !said.contains(step) {
+            if !printed.contains(step) {
                 progress.say(&format!("  {step}"));
-                said.push(step.clone());
+                printed.push(step.clone());
             }
         }
         if row.state.is_final() {
@@ -238,7 +242,7 @@ pub async fn deploy_to_end(
 /// Waits until the environment is as declared.
 pub async fn converged(
     context: &Context,
-    place: &Place,
+    place: &EnvironmentName,
     process: Option<&Name>,
     at_least: EventId,
 ) -> Result<EnvStatus, Ended> {

@@ -83,7 +83,7 @@ struct Verified {
     problems: Vec<String>,
 }
 
-fn told(problem: &wal::Problem) -> String {
+fn problem_text(problem: &wal::Problem) -> String {
     format!("{} at offset {}: {}", problem.path.display(), problem.offset, problem.what)
 }
 
@@ -117,7 +117,7 @@ fn verify(dir: &Path, form: Form) -> Result<(), Failure> {
 }
 
 fn verified(report: &Report, undecodable: Option<String>) -> Verified {
-    let mut problems: Vec<String> = report.problems.iter().map(told).collect();
+    let mut problems: Vec<String> = report.problems.iter().map(problem_text).collect();
     problems.extend(undecodable);
     Verified {
         good: problems.is_empty(),
@@ -128,7 +128,7 @@ fn verified(report: &Report, undecodable: Option<String>) -> Verified {
         segments: report.segments,
         archived: report.archived,
         snapshots: report.snapshots,
-        torn_tail: report.torn_tail.as_ref().map(told),
+        torn_tail: report.torn_tail.as_ref().map(problem_text),
         problems,
     }
 }
@@ -218,16 +218,16 @@ fn row(envelope: &Envelope) -> EventRow {
 
 /// The fields of an event, without the tag of its kind and without hashes of secrets.
 fn data(event: &domain::Event) -> serde_json::Value {
-    let mut said = match serde_json::to_value(event).expect("an event is plain data") {
+    let mut payload = match serde_json::to_value(event).expect("an event is plain data") {
         serde_json::Value::Object(tagged) if tagged.len() == 1 => {
-            tagged.into_iter().next().map_or(serde_json::Value::Null, |(_, said)| said)
+            tagged.into_iter().next().map_or(serde_json::Value::Null, |(_, payload)| payload)
         }
         other => other,
     };
-    if let Some(fields) = said.as_object_mut() {
+    if let Some(fields) = payload.as_object_mut() {
         fields.remove("hash");
     }
-    said
+    payload
 }
 
 fn decoded(id: EventId, epoch: Epoch, bytes: &[u8]) -> Result<EventRow, Failure> {

@@ -5,7 +5,7 @@
 use super::instances::is_present;
 use crate::{
     args::when::When,
-    context::{Context, Place},
+    context::{Context, EnvironmentName},
     failure::Failure,
     output::{self, Form, ago},
 };
@@ -178,7 +178,7 @@ async fn others(context: &Context, args: &LogsArgs, known: &[Source]) -> Result<
 /// The server or the instance's node does not answer.
 pub async fn last_lines(
     context: &Context,
-    place: &Place,
+    place: &EnvironmentName,
     row: &LogRow,
     count: u32,
 ) -> Result<Vec<String>, ClientError> {
@@ -192,13 +192,13 @@ pub async fn last_lines(
 }
 
 /// Prints the last output of the release's instance that failed last. Best effort.
-pub async fn show_failed(context: &Context, place: &Place, release: u64) {
+pub async fn show_failed(context: &Context, place: &EnvironmentName, release: u64) {
     let Ok(list) = context.client.read(routes::ENV_LOGS, &place.names()).await else { return };
     let rows = list.rows.iter().filter(|row| row.release == Some(release) && has_failed(row));
     let Some(row) = rows.max_by_key(|row| row.ended) else { return };
     let lines = last_lines(context, place, row, FAILED_LINES).await.unwrap_or_default();
-    let said = if lines.is_empty() { " It printed nothing." } else { " Its last output:" };
-    output::note(&format!("{}.{said}", ending(row, context.client.time())));
+    let suffix = if lines.is_empty() { " It printed nothing." } else { " Its last output:" };
+    output::note(&format!("{}.{suffix}", ending(row, context.client.time())));
     lines.iter().for_each(|line| output::note(&format!("  | {line}")));
 }
 
@@ -320,7 +320,11 @@ fn explain(list: &LogList, chosen: &[&LogRow], args: &LogsArgs, now: Timestamp) 
     }
 }
 
-async fn present(context: &Context, place: &Place, args: &LogsArgs) -> Result<Vec<Source>, Failure> {
+async fn present(
+    context: &Context,
+    place: &EnvironmentName,
+    args: &LogsArgs,
+) -> Result<Vec<Source>, Failure> {
     let rows = context.rows(routes::INSTANCES, &place.names()).await?;
     let is_meant = |process: &Name| args.process.as_ref().is_none_or(|wanted| wanted == process);
     let rows = rows.into_iter().filter(|row| is_present(row) && is_meant(&row.process));

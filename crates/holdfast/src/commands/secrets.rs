@@ -2,7 +2,7 @@
 
 use super::{follow, write};
 use crate::{
-    context::{Context, Place},
+    context::{Context, EnvironmentName},
     failure::Failure,
     output::{self, Form},
     password,
@@ -137,7 +137,7 @@ pub async fn shown(context: &Context, done: write::Executed) -> Result<(), Failu
     }
 }
 
-async fn change(context: &Context, place: &Place, request: SecretsRequest) -> Result<(), Failure> {
+async fn change(context: &Context, place: &EnvironmentName, request: SecretsRequest) -> Result<(), Failure> {
     let done = context.write(routes::SECRETS_SET, &place.names(), &request).await?;
     let event = done.receipt.event;
     follow::finish(context, Some(place), done).await?;
@@ -230,7 +230,7 @@ fn text_of(path: &Path) -> Result<String, Failure> {
     String::from_utf8(bytes).map_err(|_| failed("it is not text; encode it, with base64 say".to_owned()))
 }
 
-async fn list(context: &Context, place: &Place) -> Result<(), Failure> {
+async fn list(context: &Context, place: &EnvironmentName) -> Result<(), Failure> {
     let status = context.read(routes::SECRETS, &place.names()).await?;
     if !context.form.is_text() {
         output::json(&status);
@@ -261,7 +261,7 @@ fn behind(status: &SecretsStatus) -> usize {
     status.instances.iter().filter(|found| !ends(found) && found.version != Some(status.version)).count()
 }
 
-async fn history(context: &Context, place: &Place) -> Result<(), Failure> {
+async fn history(context: &Context, place: &EnvironmentName) -> Result<(), Failure> {
     let rows = context.rows(routes::SECRETS_VERSIONS, &place.names()).await?;
     if !context.form.is_text() {
         output::json(&rows);

@@ -178,7 +178,8 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
 fn not_made(error: &ClientError, id: RequestId, name: &Name) -> Failure {
     match error {
         ClientError::Unknown { .. } | ClientError::BadAnswer { .. } => {
-            let what = format!("{error}; whether a token was made is not known, and its secret was not received");
+            let what =
+                format!("{error}; whether a token was made is not known, and its secret was not received");
             Problem::new(Code::UnknownOutcome, what)
                 .with_request(id)
                 .with_hint(format!(

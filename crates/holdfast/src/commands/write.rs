@@ -8,8 +8,8 @@ use crate::{
     output::{self, Form},
 };
 use api::{
-    Came, Client, ClientError, Code, EventSummary, EventsQuery, Outcome, Problem, Receipt, RequestState,
-    ResultBody, Sending,
+    Client, ClientError, Code, EventSummary, EventsQuery, Outcome, Problem, Receipt, RequestState,
+    ResultBody, Sending, WriteResult,
     operation::{Operation, PathParams},
     routes,
 };
@@ -40,8 +40,8 @@ impl Context {
         let (id, since) = (self.intent(), Instant::now());
         let call = async |client: &Client| client.write(operation, path, id, body).await;
         let executed = match once(self, id, &self.resolves(id), call).await? {
-            Came::Answered(receipt) => Executed { receipt, unread: None, since },
-            Came::Found { state, by } => recovered(&by, *state, since).await,
+            WriteResult::Answered(receipt) => Executed { receipt, unread: None, since },
+            WriteResult::Found { state, by } => recovered(&by, *state, since).await,
         };
         let receipt = &executed.receipt;
         let what = format!("executed at event {}; interrupted before its end was seen", receipt.event);
@@ -57,7 +57,7 @@ pub async fn once<T>(
     id: RequestId,
     next: &str,
     call: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
-) -> Result<Came<T>, Failure> {
+) -> Result<WriteResult<T>, Failure> {
     let what = format!(
         "interrupted before an answer came; whether request {id} was executed is not known, and it was not sent again"
     );
@@ -67,8 +67,8 @@ pub async fn once<T>(
     if context.form.is_text() && !context.names_request() {
         output::note(&format!("request {id}"));
     }
-    let patience = limits::OUTCOME_ASK.into();
-    let sending = Sending { id, to: &context.client, others: &context.others, patience, next };
+    let lookup_timeout = limits::OUTCOME_ASK.into();
+    let sending = Sending { id, to: &context.client, others: &context.others, lookup_timeout, next };
     let doubt = |error: &ClientError| {
         // With JSON standard error has only the problem.
         if context.form.is_text() {
@@ -81,7 +81,7 @@ pub async fn once<T>(
         sending.once(call, doubt).await.map_err(|problem| Failure::of_write(earlier(context, problem)));
     Failpoint::CallAnswered.reached();
     let came = came?;
-    if let (Came::Found { state, .. }, Form::Text) = (&came, context.form) {
+    if let (WriteResult::Found { state, .. }, Form::Text) = (&came, context.form) {
         let event = state.event.unwrap_or(EventId::ZERO);
         output::note(&format!("the log says: executed at event {event}"));
     }

@@ -14,7 +14,7 @@ use crate::{
     output::{self, Form},
 };
 use api::{
-    Client, Code, Place as Server,
+    Client, Code, ServerAddress as Server,
     operation::{List, One, PathParams},
     pagination::Listed,
     routes,
@@ -59,7 +59,7 @@ pub struct Context {
 
 /// The names of an environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct EnvironmentName {
     /// The org.
     pub org: Name,
     /// The app.
@@ -68,7 +68,7 @@ pub struct Place {
     pub env: Name,
 }
 
-impl Place {
+impl EnvironmentName {
     /// The parameters of a path.
     pub fn names(&self) -> [&(dyn Display + Sync); 3] {
         [&self.org, &self.app, &self.env]
@@ -92,7 +92,7 @@ impl Place {
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for EnvironmentName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.app, self.env)
     }
@@ -231,8 +231,8 @@ impl Context {
     }
 
     /// The selected environment.
-    pub fn place(&self) -> Result<Place, Failure> {
-        Ok(Place { org: self.org.clone(), app: self.app()?, env: self.env.clone() })
+    pub fn place(&self) -> Result<EnvironmentName, Failure> {
+        Ok(EnvironmentName { org: self.org.clone(), app: self.app()?, env: self.env.clone() })
     }
 
     /// The request id of this command's write: the given one, or a new one.

@@ -54,7 +54,7 @@ pub fn replace_after(path: &Path, text: &[u8], first: impl Fn() -> io::Result<()
     }
     let (dir, name) =
         Directory::open(super::parent(path))?.target(path.file_name().ok_or(io::ErrorKind::InvalidInput)?)?;
-    let place = Place { dir, name };
+    let place = DirEntry { dir, name };
     let before = match place.open(&place.name, OFlags::RDONLY, 0) {
         Ok(mut there) => {
             let mut content = Vec::new();
@@ -97,12 +97,12 @@ fn only_in_place(error: &io::Error) -> Option<(&'static str, &'static str)> {
 }
 
 /// A file by the handle of its directory, without links.
-struct Place {
+struct DirEntry {
     dir: OwnedFd,
     name: OsString,
 }
 
-impl Place {
+impl DirEntry {
     fn open(&self, name: &OsStr, flags: OFlags, mode: u32) -> Result<File, Errno> {
         let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         openat(&self.dir, name, flags, Mode::from_raw_mode(mode)).map(File::from)
@@ -205,7 +205,7 @@ mod tests {
         let path = dir.path().join("a");
         fs::write(&path, "a long text").expect("written");
         let (dir, name) = Directory::open(dir.path()).expect("open").target(OsStr::new("a")).expect("there");
-        let place = Place { dir, name };
+        let place = DirEntry { dir, name };
         let inode = fs::metadata(&path).expect("there").ino();
         for text in ["short", "", "a text that is longer than it was"] {
             let before = fs::read(&path).expect("read");

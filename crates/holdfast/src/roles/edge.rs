@@ -6,7 +6,7 @@ use super::{
     process, sd_notify,
 };
 use crate::{args::Global, failure::Failure};
-use api::Place;
+use api::ServerAddress;
 use clap::Args;
 use edge::{Config, Edge, StartError};
 use std::{collections::BTreeSet, io::ErrorKind, sync::Arc};
@@ -33,7 +33,7 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
         listen_tcp_address: args.routing.tcp_address,
         metrics: Some(args.routing.edge_metrics),
         successor: args.routing.drain_in_background,
-        servers: server_ports(&identity.server, &client.told().borrow()),
+        servers: server_ports(&identity.server, &client.learned().borrow()),
         ..Config::new(data_dir)
     };
     let edge =
@@ -48,7 +48,7 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
 /// The ports of the configured servers and of those that they have announced.
 fn server_ports(configured: &str, announced: &[String]) -> BTreeSet<u16> {
     let servers = configured.split(',').chain(announced.iter().map(String::as_str));
-    servers.filter_map(|server| server.trim().parse::<Place>().ok()?.port()).collect()
+    servers.filter_map(|server| server.trim().parse::<ServerAddress>().ok()?.port()).collect()
 }
 
 fn start_failure(error: &StartError) -> Failure {

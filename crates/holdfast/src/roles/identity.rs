@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
     files,
 };
-use api::{ClientError, EnrolRequest, Enrolled, Fingerprint, NodeClient, Place};
+use api::{ClientError, EnrolRequest, Enrolled, Fingerprint, NodeClient, ServerAddress};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -150,7 +150,7 @@ impl Identity {
         let (text, node) = (std::fs::read_to_string(&path).unwrap_or_default(), self.node.to_string());
         let stored = text.split_once('\n').filter(|(of, _)| *of == node).map_or("", |(_, servers)| servers);
         let client = client.knowing(&stored.lines().map(str::to_owned).collect::<Vec<_>>());
-        rt::spawn(store_servers(client.clone(), client.told(), (path, node)));
+        rt::spawn(store_servers(client.clone(), client.learned(), (path, node)));
         Ok(client)
     }
 }
@@ -183,9 +183,9 @@ fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
     let found = join_token.rsplit_once('.');
     let pinned = found.and_then(|(secret, pin)| Some((secret, pin.parse::<Fingerprint>().ok()?)));
     let Some((secret, pin)) = pinned else { return (join_token.to_owned(), servers(named)) };
-    let with_pin = |server: String| match server.parse::<Place>() {
+    let with_pin = |server: String| match server.parse::<ServerAddress>() {
         Ok(place) if place.url.starts_with("https://") => {
-            Place { pin: place.pin.or(Some(pin)), ..place }.to_string()
+            ServerAddress { pin: place.pin.or(Some(pin)), ..place }.to_string()
         }
         _ => server,
     };
@@ -275,7 +275,7 @@ mod tests {
     async fn where_the_other_servers_are_is_there_at_the_next_start() {
         let dir = tempfile::tempdir().expect("a directory");
         let (first, other) = (identity().client(dir.path()).expect("a client"), "http://127.0.0.1:7170");
-        assert!(first.told().borrow().is_empty());
+        assert!(first.learned().borrow().is_empty());
         let _same_client = first.knowing(&[other.to_owned(), "http://127.0.0.1:7270".to_owned()]);
         let stored = async {
             while !dir.path().join(SERVERS_FILE).exists() {
@@ -283,10 +283,10 @@ mod tests {
             }
         };
         tokio::time::timeout(std::time::Duration::from_secs(20), stored).await.expect("it is stored");
-        let next = identity().client(dir.path()).expect("a client").told().borrow().clone();
+        let next = identity().client(dir.path()).expect("a client").learned().borrow().clone();
         assert_eq!(next, [other, "http://127.0.0.1:7270"]);
         let moved = Identity { node: NodeId::from_u128(6), ..identity() };
-        let none = moved.client(dir.path()).expect("a client").told().borrow().clone();
+        let none = moved.client(dir.path()).expect("a client").learned().borrow().clone();
         assert_eq!(none, [""; 0], "those of another cluster");
     }
 

@@ -50,11 +50,11 @@ type Row = (Who, Failpoint, u32, Gives);
 /// explained, and what is begun must still be so.
 const BEFORE: &[Row] = &[
     (Who::Target, PromotionAsked, 1, Gives::Nothing),
-    (Who::Target, PromotionTold, 1, Gives::Nothing),
+    (Who::Target, PromotionAnswered, 1, Gives::Nothing),
     (Who::Target, PromotionValidated, 1, Gives::Nothing),
     (Who::Target, ActConfirmed, 1, Gives::Nothing),
     (Who::Target, PromotionAsked, 2, Gives::Nothing),
-    (Who::Target, PromotionTold, 3, Gives::Nothing),
+    (Who::Target, PromotionAnswered, 3, Gives::Nothing),
     (Who::Target, PromotionValidated, 2, Gives::Nothing),
     (Who::Target, VoteOwn, 1, Gives::Nothing),
 ];
@@ -85,7 +85,7 @@ const AFTER: &[Row] = &[
 /// Of a handover.
 const HANDING: &[Row] = &[
     (Who::Target, HandoverExpected, 1, Gives::Nothing),
-    (Who::Primary, HandoverTold, 1, Gives::Old),
+    (Who::Primary, HandoverAnnounced, 1, Gives::Old),
     (Who::Primary, HandoverDrained, 1, Gives::Old),
     (Who::Primary, HandoverCaughtUp, 1, Gives::Old),
     (Who::Target, HandoverTaking, 1, Gives::Nothing),
@@ -99,7 +99,7 @@ const HANDING: &[Row] = &[
 
 /// Those of them after which members that elect may come to another end than those that wait.
 const HANDING_ELECTED: &[Row] = &[
-    (Who::Primary, HandoverTold, 1, Gives::Either),
+    (Who::Primary, HandoverAnnounced, 1, Gives::Either),
     (Who::Primary, HandoverCaughtUp, 1, Gives::Either),
     (Who::Primary, HandoverAsked, 1, Gives::Either),
     (Who::Target, VoteOwnDurable, 1, Gives::Either),

@@ -9,7 +9,7 @@ use crate::{
     wire::{self, Call},
 };
 use api::{ConfigNews, ConfigNewsPage, local_socket};
-use client::{Client, Doors, Known, Remote, Settings, Source};
+use client::{Client, Known, Platform, Remote, Settings, Source};
 use demo::wait_for;
 use serde_json::json;
 use std::{
@@ -388,11 +388,11 @@ impl Door {
 fn fm_cfg4_a_client_of_a_member_that_is_cut_off_is_told_what_the_others_publish() {
     let cluster = Cluster::of_three();
     let mut written = Followed::begin(&cluster, &ALL);
-    let doors = ALL.map(|at| Door::open(cluster.host(at)));
+    let platform = ALL.map(|at| Door::open(cluster.host(at)));
     let (org, namespace) = ("main".parse().expect("a name"), "followed".parse().expect("a namespace"));
     let asked = |door: &Door| api::Client::new(&door.url, Some(cluster.token().to_owned()));
-    let servers = Remote::each(doors.iter().map(|door| asked(door).expect("a URL")), &org, &namespace);
-    let opened = Client::open(Settings::new(org, namespace), servers, Doors::default());
+    let servers = Remote::each(platform.iter().map(|door| asked(door).expect("a URL")), &org, &namespace);
+    let opened = Client::open(Settings::new(org, namespace), servers, Platform::default());
     let (client, config) = opened.expect("a client");
     let runtime = tokio::runtime::Runtime::new().expect("an event loop");
     drop(runtime.spawn(client.run(CancellationToken::new())));
@@ -404,7 +404,7 @@ fn fm_cfg4_a_client_of_a_member_that_is_cut_off_is_told_what_the_others_publish(
     };
     reads(3);
 
-    let apart = ALL.into_iter().max_by_key(|at| doors[*at].callers.load(Ordering::Relaxed));
+    let apart = ALL.into_iter().max_by_key(|at| platform[*at].callers.load(Ordering::Relaxed));
     let apart = apart.expect("the one that it follows");
     let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != apart).collect();
     cluster.host(apart).cut(Way::Both);

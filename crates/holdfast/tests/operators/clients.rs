@@ -8,7 +8,7 @@ use api::{
     ClientRow, Code, EditBody, NamespaceRequest, NamespaceSettings, Problem, PutBody, ValueBody,
     WriteRequest, local_socket, routes,
 };
-use client::{Client, Config, Doors, Remote, Settings, Source};
+use client::{Client, Config, Platform, Remote, Settings, Source};
 use demo::{Cli, Process, free_ports, wait_for};
 use serde_json::{Value, json};
 use std::{
@@ -78,7 +78,7 @@ impl Reader {
         let (org, namespace) = place();
         let servers = Remote::each((0..3).map(|at| scene.client(at)), &org, &namespace);
         let settings = Settings { cache: Some(cache.to_owned()), ..Settings::new(org, namespace) };
-        let (client, config) = Client::open(settings, servers, Doors::default()).expect("opened");
+        let (client, config) = Client::open(settings, servers, Platform::default()).expect("opened");
         let told = Arc::new(Mutex::new(Vec::new()));
         let (heard, end) = (told.clone(), CancellationToken::new());
         let client = client.on_change(move |change| {

@@ -11,10 +11,10 @@ use crate::{
     scene::{SOON, Scene, fresh, said},
 };
 use api::{
-    ActDone, ApplyRequest, Came, Client, ClientError, ClusterActRequest, ConfirmedBy, DeployRequest,
-    EnrolRequest, JoinTokenRequest, MemberJoinRequest, NodeClient, Outcome, Password, PersonChange,
-    PersonRequest, Problem, Receipt, RequestState, RequestVerdict, RestartRequest, RollbackRequest,
-    ScaleRequest, Sending, TokenRequest, TokenRole, operation::PathParams, routes,
+    ActDone, ApplyRequest, Client, ClientError, ClusterActRequest, ConfirmedBy, DeployRequest, EnrolRequest,
+    JoinTokenRequest, MemberJoinRequest, NodeClient, Outcome, Password, PersonChange, PersonRequest, Problem,
+    Receipt, RequestState, RequestVerdict, RestartRequest, RollbackRequest, ScaleRequest, Sending,
+    TokenRequest, TokenRole, WriteResult, operation::PathParams, routes,
 };
 use demo::wait_for;
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, process::Command, sync::Arc, time::Duration};
@@ -400,12 +400,16 @@ async fn in_process(to: SocketAddr, secret: String, image: Arc<String>, token: S
     let proxy = Proxy::start(to, trial.cut).await;
     let client = Client::new(&proxy.url, Some(secret)).expect("a client").with_timeout(ANSWER);
     let sending =
-        Sending { id: trial.id, to: &client, others: &[], patience: ASK, next: "holdfast requests …" };
+        Sending {
+            id: trial.id, to: &client, others: &[], lookup_timeout: ASK, next: "holdfast requests …"
+        };
     let (exit, outcome, words) = if trial.verb == Verb::Void {
         voided(client.start(routes::REQUEST_VOID, &[&trial.id]).await)
     } else {
         match sending.once(async |client| call(client, trial, &image, &token).await, |_| {}).await {
-            Ok(Came::Answered(()) | Came::Found { .. }) => (0, Outcome::Executed, String::new()),
+            Ok(WriteResult::Answered(()) | WriteResult::Found { .. }) => {
+                (0, Outcome::Executed, String::new())
+            }
             Err(problem) => (i32::from(problem.exit_code()), problem.outcome, problem.to_string()),
         }
     };
@@ -579,8 +583,13 @@ fn fm_o5_a_connection_that_is_never_made_is_not_executed() {
     for (number, to) in [(0, port), (1, port), (2, port), (3, silent.address), (4, silent.address)] {
         let trial = trial(number);
         let client = Client::new(&format!("http://{to}"), Some(secret.clone())).expect("a client");
-        let sending =
-            Sending { id: trial.id, to: &client, others: &[], patience: ASK, next: "holdfast requests …" };
+        let sending = Sending {
+            id: trial.id,
+            to: &client,
+            others: &[],
+            lookup_timeout: ASK,
+            next: "holdfast requests …",
+        };
         let came =
             scene.block(sending.once(async |client| call(client, trial, &image, &nothing).await, |_| {}));
         let problem: Box<Problem> = came.map(drop).expect_err("nobody answers");

@@ -116,14 +116,14 @@ impl Start {
             log: Arc::clone(&self.log),
             gate: Arc::clone(&self.gate),
             by_itself: leaves,
-            patience: self.options.election.1.max(limits::DISK_ANSWERS.into()),
+            disk_timeout: self.options.election.1.max(limits::DISK_ANSWERS.into()),
             is_careless: self.options.wal.mistake == Some(Mistake::HangingLeads),
         };
         let fitness = fitness.keep(Arc::clone(&self.own));
         let checking = check_others(raft.clone(), Arc::clone(&self.own));
         let by_itself = tokio::select! {
             biased;
-            _told_or_gone = stopped => false,
+            _stopped_or_gone = stopped => false,
             () = fitness => false,
             () = greeting => false,
             () = checking => false,
@@ -325,18 +325,18 @@ impl Start {
         let why = reason.as_ref().map(|reason| &reason.why[..]);
         let payload = epoch_payload(leader.node, why.unwrap_or(unsaid));
         let data = Data { code: Kind::Epoch.code(), payload };
-        let (tell, told) = oneshot::channel();
+        let (tell, reply) = oneshot::channel();
         let call = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             let refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
             let _gone = tell.send(result.map(|_| ()).map_err(|_| refused));
         }) as Box<dyn FnOnce(_) + Send>);
         let written = raft.write(data).responder(call).with_leader(leader).await;
         // The responder may never be called once this node has lost leadership.
-        let told = match written {
-            Ok(()) => tokio::time::timeout(self.options.election.1 * 3, told).await,
+        let reply = match written {
+            Ok(()) => tokio::time::timeout(self.options.election.1 * 3, reply).await,
             Err(_) => Ok(Ok(Err(true))),
         };
-        match told {
+        match reply {
             Ok(Ok(Ok(()))) => Opening::Committed,
             // The entry is in no log.
             Ok(Ok(Err(true))) => {
@@ -393,14 +393,14 @@ struct FitnessMonitor {
     /// Whether it may do so without an operator.
     by_itself: bool,
     /// How long a write to disk may take. Followers wait as long for a silent leader.
-    patience: Duration,
+    disk_timeout: Duration,
     is_careless: bool,
 }
 
 impl FitnessMonitor {
     /// Transfers leadership as soon as this leader is unfit and another voter is fit. Never returns.
     async fn keep(self, own: Arc<OnceLock<Weak<Inner>>>) {
-        let (mut told, mut tried) = (Unfit::default(), Instant::now());
+        let (mut reported, mut tried) = (Unfit::default(), Instant::now());
         loop {
             tokio::time::sleep(FITNESS_LOOK).await;
             if tried.elapsed() > limits::DISK_TRIED.into() && !is_alone(&self.raft) {
@@ -419,13 +419,13 @@ impl FitnessMonitor {
             };
             let borrowed = Borrowed::of(inner);
             let log = borrowed.log();
-            let hangs = self.log.busy().is_some_and(|busy| busy > self.patience);
+            let hangs = self.log.busy().is_some_and(|busy| busy > self.disk_timeout);
             let unfit = log.unfit().set(Unfit::DISK, hangs && !self.is_careless);
             if unfit.is_none() || is_alone(&self.raft) {
-                told = Unfit::default();
+                reported = Unfit::default();
                 continue;
             }
-            if std::mem::replace(&mut told, unfit) != unfit {
+            if std::mem::replace(&mut reported, unfit) != unfit {
                 tracing::warn!(why = %unfit, "this node should not lead, and looks for one that takes the lead");
             }
             if !log.yield_lead(unfit).await {

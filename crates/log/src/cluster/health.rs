@@ -158,9 +158,10 @@ impl ClusterLog {
 
     /// Why this member should not lead: what the log detects itself, and what the server reported.
     pub fn unfit(&self) -> Unfit {
-        let (told, log) = (lock(&self.0.monitor).unfit, &self.0.log);
+        let (reported, log) = (lock(&self.0.monitor).unfit, &self.0.log);
         let hangs = log.busy().is_some_and(|busy| busy > limits::DISK_ANSWERS.into());
-        told.set(Unfit::SPACE, log.is_short_of_space())
+        reported
+            .set(Unfit::SPACE, log.is_short_of_space())
             .set(Unfit::DISK, hangs)
             .set(Unfit::CLOCK, self.read_clocks().is_off)
     }
@@ -209,7 +210,7 @@ impl ClusterLog {
             return;
         }
         let answer: Result<u32, TransportError> =
-            self.call_within(self.0.patience, (node, member), Message::Format, &()).await;
+            self.call_within(self.0.rpc_timeout, (node, member), Message::Format, &()).await;
         if let Ok(format) = answer {
             lock(&self.0.monitor).formats.insert(node, format);
         }
@@ -226,12 +227,12 @@ impl ClusterLog {
         let leads = self.0.raft.metrics().borrow_watched().state == ServerState::Leader;
         // This waits until earlier commits are stored here. A slow disk needs time; a hanging one
         // would block forever.
-        let patience = match self.0.log.hangs() {
-            true => self.0.patience / 2,
+        let timeout = match self.0.log.hangs() {
+            true => self.0.rpc_timeout / 2,
             false => LEADER_SAYS,
         };
         match leads {
-            true => tokio::time::timeout(patience, self.linearizable()).await.ok()?.ok(),
+            true => tokio::time::timeout(timeout, self.linearizable()).await.ok()?.ok(),
             false => None,
         }
     }
@@ -240,9 +241,9 @@ impl ClusterLog {
     async fn check(&self, node: NodeId, member: &Member, leads: bool) {
         let (asked, begun) = (Instant::now(), self.0.clock.steady());
         let more = if leads { LEADER_SAYS } else { Duration::ZERO };
-        let patience = self.0.patience + more;
+        let timeout = self.0.rpc_timeout + more;
         let answer: Result<Health, TransportError> =
-            self.call_within(patience, (node, member), Message::HealthCheck, &()).await;
+            self.call_within(timeout, (node, member), Message::HealthCheck, &()).await;
         let steady = self.0.clock.steady();
         let took = asked.elapsed().max(steady.since(begun).into());
         let has_answered = answer.is_ok();

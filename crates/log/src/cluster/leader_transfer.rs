@@ -131,7 +131,7 @@ enum InFlight {
 }
 
 impl ClusterLog {
-    /// Transfers leadership to another voter within `patience`, and returns when its epoch is
+    /// Transfers leadership to another voter within `timeout`, and returns when its epoch is
     /// committed here. New writes are refused meanwhile; pending writes finish first. `why` is stored
     /// in the entry that opens the new epoch. If the disk of this node hangs, the outcome of pending
     /// writes is *unknown*, and the new leader reports when its epoch is committed.
@@ -142,20 +142,20 @@ impl ClusterLog {
         &self,
         to: NodeId,
         why: &[u8],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<HandedOver, HandOverError> {
         let in_flight = if self.0.log.hangs() { InFlight::Abandon } else { InFlight::Finish };
-        self.give(to, why, patience, in_flight).await
+        self.give(to, why, timeout, in_flight).await
     }
 
     async fn give(
         &self,
         to: NodeId,
         why: &[u8],
-        patience: Duration,
+        timeout: Duration,
         in_flight: InFlight,
     ) -> Result<HandedOver, HandOverError> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let held = self.held(in_flight).ok_or(HandOverError::NotPrimary)?;
         if why.len() > limits::EPOCH_REASON {
             return Err(HandOverError::Reason { bytes: why.len() });
@@ -164,9 +164,9 @@ impl ClusterLog {
         let voter = status.members.get(&to).filter(|_| to != status.own && status.voters.contains(&to));
         let member = voter.ok_or(HandOverError::NotAVoter { to })?;
         self.follows(to, NEAR, deadline).await?;
-        let told: Result<(), _> = self.call(to, member, Message::Expect, &why.to_vec()).await;
-        told.map_err(|source| HandOverError::NotTaken { to, source })?;
-        Failpoint::HandoverTold.reached();
+        let announced: Result<(), _> = self.call(to, member, Message::Expect, &why.to_vec()).await;
+        announced.map_err(|source| HandOverError::NotTaken { to, source })?;
+        Failpoint::HandoverAnnounced.reached();
         let _pause = self.pause(to)?;
         let since = Instant::now();
         if in_flight == InFlight::Finish {
@@ -297,8 +297,8 @@ impl ClusterLog {
         };
         let words = format!("given away by its leader: {why}");
         for to in self.successors(why) {
-            let patience = 4 * self.0.patience;
-            match self.give(to, words.as_bytes(), patience, in_flight).await {
+            let timeout = 4 * self.0.rpc_timeout;
+            match self.give(to, words.as_bytes(), timeout, in_flight).await {
                 Ok(_) => {
                     tracing::warn!(%to, %why, "gave the lead away");
                     return true;
@@ -313,7 +313,7 @@ impl ClusterLog {
     /// node cannot write, followed by those whose release does not report it.
     fn successors(&self, why: Unfit) -> Vec<NodeId> {
         let (status, checked) = (self.status(), self.peer_health());
-        let recent = 2 * (Duration::from(limits::HEALTH_CHECK) + self.0.patience);
+        let recent = 2 * (Duration::from(limits::HEALTH_CHECK) + self.0.rpc_timeout);
         let blindly = why.has(Unfit::SPACE) || why.has(Unfit::DISK);
         let others = status.voters.iter().filter(|node| **node != status.own);
         let mut ranked: Vec<_> = others

@@ -146,7 +146,7 @@ pub(super) struct Inner {
     failover: Failover,
     /// The members when the log was opened.
     pub(super) members: Membership<NodeId, Member>,
-    pub(super) patience: Duration,
+    pub(super) rpc_timeout: Duration,
     pub(super) reason: Arc<Mutex<Option<EpochReason>>>,
     fence: watch::Sender<Option<Epoch>>,
     pub(super) heard: Mutex<LeaderContacts>,
@@ -192,7 +192,7 @@ pub(super) struct EpochReason {
     pub(super) why: Vec<u8>,
     until: Instant,
     /// The node that sent it, if another one did.
-    pub(super) told: Option<NodeId>,
+    pub(super) sender: Option<NodeId>,
 }
 
 impl EpochReason {
@@ -237,7 +237,7 @@ impl ClusterLog {
         let reason = Arc::default();
         let own = Arc::new(OnceLock::new());
         let (fence_tell, fence) = watch::channel(log.fenced());
-        let (patience, failover) = (options.election.1, options.failover);
+        let (rpc_timeout, failover) = (options.election.1, options.failover);
         let (catch_up, log_, clock) = (options.catch_up, Arc::clone(&log), Arc::clone(&options.clock));
         let monitor = Monitor::among(members.voter_ids(), options.wal.mistake);
         let network = Network { transport: Arc::clone(&transport), log: log_, catch_up };
@@ -269,7 +269,7 @@ impl ClusterLog {
             transport,
             failover,
             members,
-            patience,
+            rpc_timeout,
             reason,
             fence: fence_tell,
             heard: Mutex::default(),
@@ -438,7 +438,7 @@ impl ClusterLog {
     /// [`limits::EPOCH_REASON`].
     pub(super) fn set_reason(&self, why: &[u8], until: Instant) {
         let why = &why[..why.len().min(limits::EPOCH_REASON)];
-        *lock(&self.0.reason) = Some(EpochReason { why: why.to_vec(), until, told: None });
+        *lock(&self.0.reason) = Some(EpochReason { why: why.to_vec(), until, sender: None });
     }
 
     pub(super) fn forget_reason(&self) {
@@ -452,7 +452,7 @@ impl ClusterLog {
         }
         self.may_sequence()?;
         let until = Instant::now() + Duration::from(limits::HANDOVER_REMEMBERED);
-        *lock(&self.0.reason) = Some(EpochReason { why, until, told: Some(from) });
+        *lock(&self.0.reason) = Some(EpochReason { why, until, sender: Some(from) });
         Ok(())
     }
 
@@ -461,9 +461,9 @@ impl ClusterLog {
     fn may_take_over(&self, from: NodeId) -> Result<(), String> {
         self.may_sequence()?;
         let reason = lock(&self.0.reason);
-        let told = reason.as_ref().filter(|reason| reason.holds()).and_then(|reason| reason.told);
+        let sender = reason.as_ref().filter(|reason| reason.holds()).and_then(|reason| reason.sender);
         match self.0.failover {
-            Failover::Operator if told != Some(from) => {
+            Failover::Operator if sender != Some(from) => {
                 Err(format!("node {from} has not said why it hands the lead over"))
             }
             _ => Ok(()),
@@ -488,21 +488,21 @@ impl ClusterLog {
         kind: Message,
         content: &impl Serialize,
     ) -> Result<T, TransportError> {
-        self.call_within(self.0.patience, (id, member), kind, content).await
+        self.call_within(self.0.rpc_timeout, (id, member), kind, content).await
     }
 
     /// Sends a request to another member, with a timeout.
     pub(super) async fn call_within<T: DeserializeOwned>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         (id, member): (NodeId, &Member),
         kind: Message,
         content: &impl Serialize,
     ) -> Result<T, TransportError> {
         let log = &self.0.log;
-        let call = self.0.transport.call(id, member, kind.write(log, content), patience);
-        let lost = || TransportError::Lost(format!("no answer within {patience:?}"));
-        let answer = tokio::time::timeout(patience, call).await.unwrap_or_else(|_| Err(lost()))?;
+        let call = self.0.transport.call(id, member, kind.write(log, content), timeout);
+        let lost = || TransportError::Lost(format!("no answer within {timeout:?}"));
+        let answer = tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| Err(lost()))?;
         transport::answer_of(log, id, &answer).await
     }
 

@@ -76,10 +76,10 @@ pub enum ChangeError {
         node: NodeId,
     },
     /// The change may still complete.
-    #[error("timed out after {patience:?}; it may still complete, and can be repeated safely")]
+    #[error("timed out after {timeout:?}; it may still complete, and can be repeated safely")]
     NotInTime {
         /// The timeout.
-        patience: Duration,
+        timeout: Duration,
     },
     /// Consensus refused it, for example because this node does not lead or another change is in
     /// progress.
@@ -91,12 +91,12 @@ pub enum ChangeError {
 }
 
 async fn bounded<T, E: fmt::Display>(
-    patience: Duration,
+    timeout: Duration,
     change: impl Future<Output = Result<T, E>>,
 ) -> Result<T, ChangeError> {
-    match tokio::time::timeout(patience, change).await {
+    match tokio::time::timeout(timeout, change).await {
         Ok(changed) => changed.map_err(|error| ChangeError::Refused { why: error.to_string() }),
-        Err(_) => Err(ChangeError::NotInTime { patience }),
+        Err(_) => Err(ChangeError::NotInTime { timeout }),
     }
 }
 
@@ -135,8 +135,8 @@ impl ClusterLog {
         let members = match metrics.membership_config.membership() {
             // openraft reports no members before its start is complete: use those committed
             // when the log was opened.
-            told if told.nodes().next().is_none() => &self.0.members,
-            told => told,
+            stored if stored.nodes().next().is_none() => &self.0.members,
+            stored => stored,
         };
         let matched = metrics.replication.iter().flatten();
         let quorum_silent = metrics.last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
@@ -170,7 +170,7 @@ impl ClusterLog {
     }
 
     /// Adds a learner, which receives entries but does not vote. Returns when it has nearly caught
-    /// up, within `patience`.
+    /// up, within `timeout`.
     ///
     /// # Errors
     /// See [`ChangeError`].
@@ -178,13 +178,13 @@ impl ClusterLog {
         &self,
         id: NodeId,
         member: Member,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Joined, ChangeError> {
-        let added = bounded(patience, self.0.raft.add_learner(id, member, true)).await?;
+        let added = bounded(timeout, self.0.raft.add_learner(id, member, true)).await?;
         Ok(Joined { index: from_raft_index(added.log_id.index) })
     }
 
-    /// Sets the voters, within `patience`. All must be members; other voters are removed from the
+    /// Sets the voters, within `timeout`. All must be members; other voters are removed from the
     /// cluster.
     ///
     /// # Errors
@@ -192,27 +192,27 @@ impl ClusterLog {
     pub async fn set_voters(
         &self,
         voters: BTreeSet<NodeId>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Joined, ChangeError> {
-        let set = bounded(patience, self.0.raft.change_membership(voters, false)).await?;
+        let set = bounded(timeout, self.0.raft.change_membership(voters, false)).await?;
         Ok(Joined { index: from_raft_index(set.log_id.index) })
     }
 
-    /// Changes the address of a member, within `patience`.
+    /// Changes the address of a member, within `timeout`.
     ///
     /// # Errors
     /// See [`ChangeError`].
-    pub async fn readdress(&self, id: NodeId, member: Member, patience: Duration) -> Result<(), ChangeError> {
+    pub async fn readdress(&self, id: NodeId, member: Member, timeout: Duration) -> Result<(), ChangeError> {
         let change = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
-        bounded(patience, self.0.raft.change_membership(change, false)).await.map(drop)
+        bounded(timeout, self.0.raft.change_membership(change, false)).await.map(drop)
     }
 
-    /// Removes a voter or learner, within `patience`. Removing a node that is no member changes
+    /// Removes a voter or learner, within `timeout`. Removing a node that is no member changes
     /// nothing.
     ///
     /// # Errors
     /// See [`ChangeError`].
-    pub async fn remove(&self, node: NodeId, patience: Duration) -> Result<(), ChangeError> {
+    pub async fn remove(&self, node: NodeId, timeout: Duration) -> Result<(), ChangeError> {
         let Status { voters, members, .. } = self.status();
         let change = match (voters.contains(&node), members.contains_key(&node)) {
             (true, _) if voters.len() == 1 => return Err(ChangeError::LastVoter { node }),
@@ -220,7 +220,7 @@ impl ClusterLog {
             (false, true) => ChangeMembers::RemoveNodes(BTreeSet::from([node])),
             (false, false) => return Ok(()),
         };
-        bounded(patience, self.0.raft.change_membership(change, false)).await.map(drop)
+        bounded(timeout, self.0.raft.change_membership(change, false)).await.map(drop)
     }
 }
 

@@ -41,7 +41,7 @@ pub use self::{
     health::{Checked, Health, Unfit},
     log::{ClusterLog, Failover, OpenClusterError, Options},
     members::{ChangeError, Joined, Status, recover},
-    promotion::{Denied, Position, Promotion, Said, Validation},
+    promotion::{Denied, Position, PreVote, Promotion, Validation},
     repair::{Answer, NotRepaired, Others, Question, repair},
     transport::{Alone, Message, Transport, TransportError},
 };

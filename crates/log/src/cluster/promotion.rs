@@ -47,7 +47,7 @@ pub struct Position {
 
 /// A voter's answer to the pre-vote of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum PreVote {
     /// It would vote for this node.
     Would(Position),
     /// It would not, because it has a leader.
@@ -116,7 +116,7 @@ pub struct Validation {
     /// This node.
     pub own: Position,
     /// The answer of each other voter.
-    pub said: BTreeMap<NodeId, Said>,
+    pub answers: BTreeMap<NodeId, PreVote>,
     /// Whether the promotion may proceed.
     pub verdict: Result<(), Denied>,
 }
@@ -169,18 +169,19 @@ impl ClusterLog {
             let member = members.get_node(&id).cloned().unwrap_or_default();
             let request = request.clone();
             async move {
-                let said = self.ask(id, &member, &request, own).await;
-                Failpoint::PromotionTold.reached();
-                (id, said)
+                let answer = self.ask(id, &member, &request, own).await;
+                Failpoint::PromotionAnswered.reached();
+                (id, answer)
             }
         });
-        let said: BTreeMap<NodeId, Said> = futures_util::future::join_all(asked).await.into_iter().collect();
+        let answers: BTreeMap<NodeId, PreVote> =
+            futures_util::future::join_all(asked).await.into_iter().collect();
         let configs = members.get_joint_config().clone();
-        let verdict = judge(self.node(), own, &said, &configs);
+        let verdict = judge(self.node(), own, &answers, &configs);
         if verdict.is_ok() {
             Failpoint::PromotionValidated.reached();
         }
-        Validation { own, said, verdict }
+        Validation { own, answers, verdict }
     }
 
     /// Checks that this member and another one accept each other's messages.
@@ -200,23 +201,23 @@ impl ClusterLog {
         member: &super::Member,
         request: &VoteRequest<TypeConfig>,
         own: Position,
-    ) -> Said {
+    ) -> PreVote {
         let position: Result<Position, _> = self.call(id, member, Message::Position, &()).await;
         let position = match position {
-            Ok(position) if position.leads => return Said::Leads(position),
+            Ok(position) if position.leads => return PreVote::Leads(position),
             Ok(position) => position,
-            Err(error) => return Said::Silent(error),
+            Err(error) => return PreVote::Silent(error),
         };
         let answer: Result<VoteResponse<TypeConfig>, _> =
             self.call(id, member, Message::PreVote, request).await;
         match answer {
-            Ok(answer) if answer.vote_granted => Said::Would(position),
-            Ok(_) if position.last > own.last => Said::IsAhead(position),
+            Ok(answer) if answer.vote_granted => PreVote::Would(position),
+            Ok(_) if position.last > own.last => PreVote::IsAhead(position),
             Ok(answer) if answer.vote.leader_id.term > request.vote.leader_id.term => {
-                Said::KnowsLater(position)
+                PreVote::KnowsLater(position)
             }
-            Ok(_) => Said::HearsLeader(position),
-            Err(error) => Said::Silent(error),
+            Ok(_) => PreVote::HearsLeader(position),
+            Err(error) => PreVote::Silent(error),
         }
     }
 
@@ -240,7 +241,7 @@ impl ClusterLog {
                 return if asked { Promotion::Unknown } else { Promotion::NotWon };
             }
             asked = true;
-            let again = deadline.min(tokio::time::Instant::now() + self.0.patience);
+            let again = deadline.min(tokio::time::Instant::now() + self.0.rpc_timeout);
             let won = authority.wait_for(|held| held.is_some_and(|held| held.epoch > before));
             let won = tokio::time::timeout_at(again, won).await.map(|won| won.map(|held| *held));
             if won.is_ok() || again == deadline {
@@ -274,8 +275,8 @@ impl ClusterLog {
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let stands = metrics.state == ServerState::Leader || metrics.state == ServerState::Candidate;
         let may_win = stands && metrics.vote.leader_id.node == self.node();
-        let unsaid = words.as_ref().is_some_and(|words| words.told.is_none() && words.why == why);
-        if !unsaid || may_win {
+        let is_unsent = words.as_ref().is_some_and(|words| words.sender.is_none() && words.why == why);
+        if !is_unsent || may_win {
             return Promotion::Unknown;
         }
         *words = None;
@@ -298,7 +299,7 @@ impl Drop for ReasonGuard<'_> {
 fn judge(
     node: NodeId,
     own: Position,
-    said: &BTreeMap<NodeId, Said>,
+    answers: &BTreeMap<NodeId, PreVote>,
     configs: &[std::collections::BTreeSet<NodeId>],
 ) -> Result<(), Denied> {
     if own.leads {
@@ -311,24 +312,24 @@ fn judge(
         return Err(Denied::NotAVoter);
     }
     // One sign that the leader is alive is enough to deny, however many would vote.
-    for (by, said) in said {
-        if matches!(said, Said::Leads(_) | Said::HearsLeader(_)) {
+    for (by, answer) in answers {
+        if matches!(answer, PreVote::Leads(_) | PreVote::HearsLeader(_)) {
             return Err(Denied::PrimaryAlive { by: *by });
         }
     }
     let index = |id: Option<LogId<Leader>>| id.map_or(Index::ZERO, |id| from_raft_index(id.index));
-    let would = |id: &NodeId| *id == node || matches!(said.get(id), Some(Said::Would(_)));
+    let would = |id: &NodeId| *id == node || matches!(answers.get(id), Some(PreVote::Would(_)));
     for voters in configs {
         let (promised, needed) = (voters.iter().filter(|id| would(id)).count(), voters.len() / 2 + 1);
         if promised >= needed {
             continue;
         }
-        for (by, said) in said {
-            match said {
-                Said::IsAhead(its) => {
+        for (by, answer) in answers {
+            match answer {
+                PreVote::IsAhead(its) => {
                     return Err(Denied::Behind { by: *by, its: index(its.last), own: index(own.last) });
                 }
-                Said::KnowsLater(_) => return Err(Denied::Later { by: *by }),
+                PreVote::KnowsLater(_) => return Err(Denied::Later { by: *by }),
                 _ => {}
             }
         }
@@ -359,11 +360,11 @@ mod tests {
         }
     }
 
-    fn silent() -> Said {
-        Said::Silent(TransportError::Unreachable("gone".into()))
+    fn silent() -> PreVote {
+        PreVote::Silent(TransportError::Unreachable("gone".into()))
     }
 
-    fn verdict(said: [(u128, Said); 2]) -> Result<(), Denied> {
+    fn verdict(said: [(u128, PreVote); 2]) -> Result<(), Denied> {
         let voters = BTreeSet::from([id(1), id(2), id(3)]);
         let said = said.into_iter().map(|(number, said)| (id(number), said)).collect();
         judge(id(2), at(7), &said, &[voters])
@@ -371,7 +372,7 @@ mod tests {
 
     #[test]
     fn only_promises_of_a_majority_are_evidence() {
-        assert_eq!(verdict([(1, silent()), (3, Said::Would(at(7)))]), Ok(()));
+        assert_eq!(verdict([(1, silent()), (3, PreVote::Would(at(7)))]), Ok(()));
         let missing = Denied::MajorityMissing { promised: 1, voters: 3, needed: 2 };
         assert_eq!(verdict([(1, silent()), (3, silent())]), Err(missing));
     }
@@ -379,20 +380,23 @@ mod tests {
     #[test]
     fn one_sign_of_life_denies() {
         let alive = |by| Err(Denied::PrimaryAlive { by: id(by) });
-        assert_eq!(verdict([(1, Said::Leads(at(7))), (3, Said::Would(at(7)))]), alive(1));
-        assert_eq!(verdict([(1, silent()), (3, Said::HearsLeader(at(7)))]), alive(3));
+        assert_eq!(verdict([(1, PreVote::Leads(at(7))), (3, PreVote::Would(at(7)))]), alive(1));
+        assert_eq!(verdict([(1, silent()), (3, PreVote::HearsLeader(at(7)))]), alive(3));
     }
 
     #[test]
     fn a_node_that_lacks_entries_is_sent_to_the_one_that_has_them() {
         let behind = Denied::Behind { by: id(3), its: Index::new(9), own: Index::new(7) };
-        assert_eq!(verdict([(1, silent()), (3, Said::IsAhead(at(9)))]), Err(behind));
-        assert_eq!(verdict([(1, silent()), (3, Said::KnowsLater(at(7)))]), Err(Denied::Later { by: id(3) }));
+        assert_eq!(verdict([(1, silent()), (3, PreVote::IsAhead(at(9)))]), Err(behind));
+        assert_eq!(
+            verdict([(1, silent()), (3, PreVote::KnowsLater(at(7)))]),
+            Err(Denied::Later { by: id(3) })
+        );
     }
 
     #[test]
     fn a_change_of_voters_needs_a_majority_of_both() {
-        let said = BTreeMap::from([(id(1), silent()), (id(3), Said::Would(at(7))), (id(4), silent())]);
+        let said = BTreeMap::from([(id(1), silent()), (id(3), PreVote::Would(at(7))), (id(4), silent())]);
         let old = BTreeSet::from([id(1), id(2), id(3)]);
         let new = BTreeSet::from([id(1), id(2), id(4)]);
         assert_eq!(judge(id(2), at(7), &said, std::slice::from_ref(&old)), Ok(()));

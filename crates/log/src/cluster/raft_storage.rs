@@ -53,11 +53,11 @@ fn broken(error: impl std::fmt::Display) -> io::Error {
 
 /// Waits until the writer has finished a job.
 async fn done(start: impl FnOnce(crate::wal::OnDurable)) -> Result<(), io::Error> {
-    let (tell, told) = oneshot::channel();
+    let (tell, receiver) = oneshot::channel();
     start(Box::new(move |result: Result<(), LogStopped>| {
         let _gone = tell.send(result);
     }));
-    told.await.map_err(|_| broken(LogStopped))?.map_err(broken)
+    receiver.await.map_err(|_| broken(LogStopped))?.map_err(broken)
 }
 
 impl RaftStorage {
@@ -209,14 +209,14 @@ impl RaftLogStorage<TypeConfig> for RaftStorage {
         let known = self.vote().is_some_and(|known| known.leader_id == vote.leader_id);
         if !known && node == self.log.node() {
             Failpoint::VoteOwn.reached();
-            done(|told| self.log.save_vote(stored, told)).await?;
+            done(|on_done| self.log.save_vote(stored, on_done)).await?;
             Failpoint::VoteOwnDurable.reached();
         } else if !known {
             Failpoint::VoteGiven.reached();
-            let told = |saved: Result<(), LogStopped>| {
+            let on_done = |saved: Result<(), LogStopped>| {
                 saved.iter().for_each(|()| Failpoint::VoteGivenDurable.reached())
             };
-            self.log.save_vote(stored, Box::new(told));
+            self.log.save_vote(stored, Box::new(on_done));
         }
         *self.vote() = Some(*vote);
         Ok(())
@@ -241,7 +241,7 @@ impl RaftLogStorage<TypeConfig> for RaftStorage {
         if opens == Some(true) {
             Failpoint::EpochAppended.reached();
         }
-        let told = move |result: Result<(), LogStopped>| {
+        let on_done = move |result: Result<(), LogStopped>| {
             match opens {
                 Some(true) => Failpoint::EpochDurable.reached(),
                 Some(false) => Failpoint::EpochCopied.reached(),
@@ -249,12 +249,12 @@ impl RaftLogStorage<TypeConfig> for RaftStorage {
             }
             callback.io_completed(result.map_err(broken));
         };
-        self.log.append(raw, Box::new(told)).map_err(broken)
+        self.log.append(raw, Box::new(on_done)).map_err(broken)
     }
 
     async fn truncate_after(&mut self, last: Option<LogId<Leader>>) -> Result<(), io::Error> {
         let last = last.map_or(Index::ZERO, |id| from_raft_index(id.index));
-        done(|told| self.log.cut(last, told)).await
+        done(|on_done| self.log.cut(last, on_done)).await
     }
 
     async fn purge(&mut self, id: LogId<Leader>) -> Result<(), io::Error> {

@@ -192,8 +192,8 @@ where
     runtime.block_on(async {
         let (_dir, storage, machine) = Build.build().await.expect("built");
         let test: Pin<Box<dyn Future<Output = _>>> = Box::pin(test(storage, machine));
-        let patience = std::time::Duration::from_secs(3);
-        tokio::time::timeout(patience, test).await.expect("it ends").expect("the suite's own words");
+        let timeout = std::time::Duration::from_secs(3);
+        tokio::time::timeout(timeout, test).await.expect("it ends").expect("the suite's own words");
     });
 }
 

@@ -62,13 +62,13 @@ impl LeaderContacts {
     /// Notes the commit index in an append of a leader that does not know health checks.
     fn append(&mut self, at: Instant, committed: Index, head: Head) {
         self.last = Some(at);
-        let said = *self.appended.get_or_insert((committed, at));
+        let appended = *self.appended.get_or_insert((committed, at));
         if committed <= head.index {
             self.appended = None;
             self.tell(at, head.event);
-        } else if said.0 <= head.index {
+        } else if appended.0 <= head.index {
             self.appended = Some((committed, at));
-            self.tell(said.1, head.event);
+            self.tell(appended.1, head.event);
         }
     }
 

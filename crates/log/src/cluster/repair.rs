@@ -85,7 +85,7 @@ pub enum NotRepaired {
     },
     /// No member answered.
     #[error("{what}; and no other member answered within {}: {why}", limits::REPAIR_ALONE)]
-    Nobody {
+    NoAnswer {
         /// The damage.
         what: String,
         /// The result of each request.
@@ -196,7 +196,7 @@ enum Fetched {
 /// When a member last answered, and the last result of each.
 struct Replies {
     at: Instant,
-    said: BTreeMap<NodeId, String>,
+    answers: BTreeMap<NodeId, String>,
 }
 
 impl Replies {
@@ -206,11 +206,11 @@ impl Replies {
             self.at = Instant::now();
         }
         let text = answer.map_or_else(ToString::to_string, str::to_owned);
-        self.said.insert(of, text);
+        self.answers.insert(of, text);
     }
 
     fn text(&self) -> String {
-        let each = self.said.iter().map(|(node, text)| format!("{node}: {text}"));
+        let each = self.answers.iter().map(|(node, text)| format!("{node}: {text}"));
         each.collect::<Vec<_>>().join("; ")
     }
 }
@@ -219,7 +219,7 @@ impl RepairRun<'_> {
     async fn put_back(&self, mut work: Repair) -> Result<Repaired, NotRepaired> {
         let failed = |source| NotRepaired::Failed { what: self.what.clone(), source };
         let begun = Instant::now();
-        let mut heard = Replies { at: begun, said: BTreeMap::new() };
+        let mut heard = Replies { at: begun, answers: BTreeMap::new() };
         let mut pause = Duration::from(limits::PEER_RETRY_MIN);
         loop {
             if work.is_end()
@@ -234,7 +234,7 @@ impl RepairRun<'_> {
                 return work.finish(&end, None).map_err(failed);
             }
             if heard.at.elapsed() >= self.waits.alone {
-                return Err(NotRepaired::Nobody { what: self.what.clone(), why: heard.text() });
+                return Err(NotRepaired::NoAnswer { what: self.what.clone(), why: heard.text() });
             }
             self.others.tell(&format!("{}; what is lost is asked for: {}", self.what, heard.text()));
             tokio::time::sleep(pause).await;
@@ -254,7 +254,7 @@ impl RepairRun<'_> {
                 Fetched::All => return Ok(Some((node, end))),
                 Fetched::Differs => work.step_back()?,
                 Fetched::Not(why) => {
-                    heard.said.insert(node, why);
+                    heard.answers.insert(node, why);
                     return Ok(None);
                 }
             }
@@ -278,7 +278,7 @@ impl RepairRun<'_> {
                     differ += 1;
                 }
                 Fetched::Not(why) => {
-                    heard.said.insert(*node, why);
+                    heard.answers.insert(*node, why);
                 }
             }
         }

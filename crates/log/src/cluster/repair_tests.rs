@@ -344,7 +344,7 @@ fn fm_cfg6_a_byte_flipped_anywhere_is_repaired_to_what_was_promised() {
                 proven += usize::from(leader.is_none());
             }
             // Without a leader the tail of the log is unknown.
-            Err(NotRepaired::Nobody { .. }) if leader.is_none() => {
+            Err(NotRepaired::NoAnswer { .. }) if leader.is_none() => {
                 assert!(is_damaged(&life.disk), "{what}: damaged as it was");
                 let two = Two::new([&life.others[0], &life.others[1]], Some(3));
                 repair(&life.disk, &two, &AT_ONCE).expect("a leader is there now");
@@ -438,7 +438,7 @@ fn fm_cfg6_a_repair_goes_on_with_what_was_fetched() {
         asked += 1;
         match done {
             Ok(_) => break,
-            Err(error) => assert!(matches!(error, NotRepaired::Nobody { .. }), "{error}"),
+            Err(error) => assert!(matches!(error, NotRepaired::NoAnswer { .. }), "{error}"),
         }
         assert!(is_damaged(&life.disk), "not whole yet");
         assert!(asked < 100, "it begins anew each time");
@@ -460,11 +460,11 @@ fn what_cannot_be_repaired_says_why_and_changes_nothing() {
     let two = Two::new([&life.others[0], &life.others[1]], Some(2));
     *two.questions.lock().expect("no panics") = 0;
     let error = repair(&life.disk, &two, &AT_ONCE).expect_err("nobody");
-    assert!(matches!(&error, NotRepaired::Nobody { .. }) && error.to_string().contains("cut"), "{error}");
+    assert!(matches!(&error, NotRepaired::NoAnswer { .. }) && error.to_string().contains("cut"), "{error}");
     // Another history than the one that was committed here.
     let two = Two::new([&other.others[0], &other.others[1]], Some(2));
     let error = repair(&life.disk, &two, &AT_ONCE);
-    assert!(matches!(error, Err(NotRepaired::Failed { .. } | NotRepaired::Nobody { .. })), "{error:?}");
+    assert!(matches!(error, Err(NotRepaired::Failed { .. } | NotRepaired::NoAnswer { .. })), "{error:?}");
     assert!(is_damaged(&life.disk));
     // A vote that cannot be read is a promise that is forgotten.
     let copy = life.disk.copy();

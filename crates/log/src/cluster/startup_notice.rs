@@ -31,7 +31,7 @@ pub(super) async fn greet(
 struct StartNotice {
     done: BTreeSet<NodeId>,
     /// The last refusal of each member, logged once.
-    said: BTreeMap<NodeId, String>,
+    reasons: BTreeMap<NodeId, String>,
 }
 
 impl StartNotice {
@@ -67,9 +67,9 @@ impl StartNotice {
 
     fn not_taken(&mut self, by: NodeId, error: TransportError) {
         let TransportError::Refused(why) = error else { return };
-        if self.said.get(&by) != Some(&why) {
+        if self.reasons.get(&by) != Some(&why) {
             tracing::warn!(%by, why, "another member does not take the greeting of this one yet");
-            self.said.insert(by, why);
+            self.reasons.insert(by, why);
         }
     }
 }

@@ -214,8 +214,8 @@ async fn obey_refusal(log: &Arc<MemberLog>, by: NodeId, body: &[u8]) -> NotHeard
         return TransportError::Refused(why).into();
     }
     tracing::error!(%by, why, "another member refuses this one");
-    let (log, told) = (Arc::clone(log), why.clone());
-    let _ends_anyway = rt::blocking(move || log.refused(&told)).await;
+    let (log, reason) = (Arc::clone(log), why.clone());
+    let _ends_anyway = rt::blocking(move || log.refused(&reason)).await;
     NotHeard::Refused(why)
 }
 
@@ -269,13 +269,13 @@ pub enum TransportError {
 
 /// Sends messages to other members.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a message to a member and waits for its response, at most `patience`.
+    /// Sends a message to a member and waits for its response, at most `timeout`.
     fn call(
         &self,
         to: NodeId,
         member: &Member,
         message: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }
 
@@ -289,7 +289,7 @@ impl Transport for Alone {
         _to: NodeId,
         _member: &Member,
         _message: Bytes,
-        _patience: Duration,
+        _timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let why = "this node was started without a way to other members";
         Box::pin(std::future::ready(Err(TransportError::Unreachable(why.into()))))
@@ -362,12 +362,12 @@ impl Way {
     ) -> Result<T, RPCError<TypeConfig>> {
         let log = &self.network.log;
         let message = kind.write(log, content_);
-        let patience = match carries {
+        let timeout = match carries {
             true => arrival(option.hard_ttl(), message.len()),
             false => option.hard_ttl(),
         };
-        let call = self.network.transport.call(self.to, &self.member, message, patience);
-        match tokio::time::timeout(patience, call).await {
+        let call = self.network.transport.call(self.to, &self.member, message, timeout);
+        match tokio::time::timeout(timeout, call).await {
             Ok(Ok(bytes)) => {
                 let answer = answer_of(log, self.to, &bytes).await;
                 answer.map_err(|error| RPCError::Network(NetworkError::new(&error)))
@@ -376,9 +376,7 @@ impl Way {
                 Err(RPCError::Unreachable(Unreachable::new(&error)))
             }
             Ok(Err(error)) => Err(RPCError::Network(NetworkError::new(&error))),
-            Err(_) => {
-                Err(RPCError::Timeout(Timeout { action, id: log.node(), target: self.to, timeout: patience }))
-            }
+            Err(_) => Err(RPCError::Timeout(Timeout { action, id: log.node(), target: self.to, timeout })),
         }
     }
 }

@@ -154,7 +154,7 @@ pub struct Store {
 }
 
 /// Where the next events are stored.
-enum Place {
+enum Location {
     Ready(Vec<Record>),
     Segment { path: PathBuf, reader: Reader, until: EventId },
     Archived(Archived),
@@ -242,9 +242,9 @@ impl Store {
     /// As [`Self::read`], from one segment only.
     fn read_some(&self, after: EventId, max: usize) -> Result<Vec<Record>, ReadError> {
         match self.find(after, max)? {
-            Place::Ready(records) => Ok(records),
-            Place::Segment { path, reader, until } => collect(reader, &path, after, until, max),
-            Place::Archived(archived) => {
+            Location::Ready(records) => Ok(records),
+            Location::Segment { path, reader, until } => collect(reader, &path, after, until, max),
+            Location::Archived(archived) => {
                 let content = self.unpack(&archived)?;
                 let limit = content.len() as u64;
                 let reader = Reader::new(Source::Memory(content), SEGMENT_HEADER as u64, limit, self.check);
@@ -253,16 +253,16 @@ impl Store {
         }
     }
 
-    fn find(&self, after: EventId, max: usize) -> Result<Place, ReadError> {
+    fn find(&self, after: EventId, max: usize) -> Result<Location, ReadError> {
         let view = self.view();
         if after > view.head.event {
             return Err(ReadError::Ahead { after, head: view.head.event });
         }
         if after == view.head.event {
-            return Ok(Place::Ready(Vec::new()));
+            return Ok(Location::Ready(Vec::new()));
         }
         if let Some(records) = view.recent.after(after, max) {
-            return Ok(Place::Ready(records));
+            return Ok(Location::Ready(records));
         }
         // A segment without events ends where it begins, so it is never selected.
         let segment = view.segments.partition_point(|segment| segment.end.event <= after);
@@ -271,11 +271,11 @@ impl Store {
         {
             let source = Source::File(Arc::clone(&segment.file));
             let reader = Reader::new(source, segment.place(after.next()), segment.used, self.check);
-            return Ok(Place::Segment { path: segment.path.clone(), reader, until: view.head.event });
+            return Ok(Location::Segment { path: segment.path.clone(), reader, until: view.head.event });
         }
         let archived = view.archived.partition_point(|archived| archived.end.event <= after);
         let archived = view.archived.get(archived).expect("recovery has seen that nothing is missing");
-        Ok(Place::Archived(archived.clone()))
+        Ok(Location::Archived(archived.clone()))
     }
 
     pub(super) fn unpack(&self, archived: &Archived) -> Result<Bytes, ReadError> {

@@ -228,11 +228,11 @@ impl Writer {
         &mut self,
         mut write: impl FnMut(&mut Wal) -> Result<(), GroupError>,
     ) -> Result<(), GroupError> {
-        let mut told = false;
+        let mut is_logged = false;
         loop {
             match write(&mut self.wal) {
                 Err(GroupError::NoSpace(error)) => {
-                    if !std::mem::replace(&mut told, true) {
+                    if !std::mem::replace(&mut is_logged, true) {
                         tracing::error!(%error, "the disk of the log is full; everything waits for space");
                     }
                     self.note_space(true);

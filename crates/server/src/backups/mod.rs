@@ -59,7 +59,7 @@ pub struct Settings {
 pub enum SettingsError {
     /// The location is invalid.
     #[error(transparent)]
-    Place(#[from] OpenStoreError),
+    OpenStore(#[from] OpenStoreError),
     /// The location is too long to be recorded.
     #[error("the location for backups is too long: {length} characters (maximum {})", limits::BACKUP_TEXT)]
     Long {
@@ -193,12 +193,12 @@ impl Backups {
 /// store may never answer.
 fn spawn_thread(worker: Worker, stop: CancellationToken) -> std::io::Result<oneshot::Receiver<()>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (told, ended) = oneshot::channel();
+    let (sender, ended) = oneshot::channel();
     let task = move || {
         rt::lower_priority();
         rt::block_on(&runtime, stop.run_until_cancelled(worker.run()));
         runtime.shutdown_background();
-        let _nobody_waits = told.send(());
+        let _receiver_gone = sender.send(());
     };
     ThreadSpawner.spawn("backups", Box::new(task))?;
     Ok(ended)

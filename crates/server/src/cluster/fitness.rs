@@ -59,8 +59,8 @@ impl Cluster {
         to: NodeId,
         why: Vec<u8>,
     ) -> Result<HandedOver, TransportError> {
-        let (ask, patience) = (RpcRequest::HandOver { to, why }, Duration::from(limits::HANDOVER));
-        match self.call(leader.node, &leader.member, &ask, patience + patience / 2).await? {
+        let (ask, timeout) = (RpcRequest::HandOver { to, why }, Duration::from(limits::HANDOVER));
+        match self.call(leader.node, &leader.member, &ask, timeout + timeout / 2).await? {
             RpcResponse::HandedOver { epoch, gap_ms } => {
                 Ok(HandedOver { epoch, gap: Duration::from_millis(gap_ms) })
             }

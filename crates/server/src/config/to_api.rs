@@ -37,13 +37,13 @@ pub(crate) fn namespace(state: &State, id: NamespaceId, found: &Namespace) -> Na
 
 fn settings(state: &State, found: &Namespace) -> NamespaceSettings {
     let own = &found.settings;
-    let told = |these: &Option<Reviewers>| these.as_ref().map(|these| reviewers(state, these));
+    let to_body = |these: &Option<Reviewers>| these.as_ref().map(|these| reviewers(state, these));
     NamespaceSettings {
         direct: own.direct,
         approvals: own.approvals,
         four_eyes: own.four_eyes,
-        reviewers: told(&own.reviewers),
-        writers: told(&found.writers),
+        reviewers: to_body(&own.reviewers),
+        writers: to_body(&found.writers),
         entries: own.entries,
         bytes: own.bytes,
     }

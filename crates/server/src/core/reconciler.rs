@@ -153,13 +153,13 @@ enum Wake {
 /// stop under load.
 async fn next_wake(
     reshaped: &mut watch::Receiver<EventId>,
-    said: &mut watch::Receiver<u64>,
+    heartbeats: &mut watch::Receiver<u64>,
     tick: &mut Interval,
 ) -> Option<Wake> {
     tokio::select! {
         biased;
         _ = tick.tick() => Some(Wake::Heartbeat),
-        changed = said.changed() => changed.ok().map(|()| Wake::Heartbeat),
+        changed = heartbeats.changed() => changed.ok().map(|()| Wake::Heartbeat),
         changed = reshaped.changed() => changed.ok().map(|()| Wake::Event),
     }
 }

@@ -2,7 +2,7 @@
 //! other purposes.
 
 use super::Core;
-use crate::encryption::{DataKey, KeyError, Keyring, Place};
+use crate::encryption::{AssociatedData, DataKey, KeyError, Keyring};
 use domain::{
     Actor, Command, State,
     config::{ChangeStep, ConfigCommand, Edit, Put, Value},
@@ -99,7 +99,7 @@ impl Core {
         password: &str,
     ) -> Result<Sealed, KeyError> {
         let key = self.registry_key(org).await?;
-        Ok(key.seal(self.random(), &Place::Registry { org, registry }, password))
+        Ok(key.seal(self.random(), &AssociatedData::Registry { org, registry }, password))
     }
 
     /// Decrypts what [`Core::encrypt_password`] made for this place.
@@ -108,7 +108,7 @@ impl Core {
         (org, registry): (OrgId, &str),
         sealed: &Sealed,
     ) -> Result<String, KeyError> {
-        self.registry_key(org).await?.open(&Place::Registry { org, registry }, sealed)
+        self.registry_key(org).await?.open(&AssociatedData::Registry { org, registry }, sealed)
     }
 
     /// Decrypts the login of an org for a registry.
@@ -145,7 +145,7 @@ impl Core {
         for Edit { key, put, .. } in plain {
             let Put::Set(value) = put else { continue };
             let text = std::str::from_utf8(value.bytes.as_bytes()).map_err(|_| KeyError::Changed)?;
-            let sealed = data.seal(self.random(), &Place::Config { org, namespace, key }, text);
+            let sealed = data.seal(self.random(), &AssociatedData::Config { org, namespace, key }, text);
             *value = Arc::new(value.sealed(&sealed));
         }
         Ok(command)
@@ -161,7 +161,7 @@ impl Core {
         (key, value): (&ConfigKey, &Value),
     ) -> Result<String, KeyError> {
         let sealed = value.as_sealed().ok_or(KeyError::Changed)?;
-        self.config_key(namespace).await?.open(&Place::Config { org, namespace, key }, &sealed)
+        self.config_key(namespace).await?.open(&AssociatedData::Config { org, namespace, key }, &sealed)
     }
 }
 

@@ -11,7 +11,7 @@ const NONCE: usize = 12;
 
 /// The place of an encrypted text. It is the associated data, so the text decrypts nowhere else.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Place<'a> {
+pub(crate) enum AssociatedData<'a> {
     /// A secret of an environment, in the bundle version in which it was set.
     Secret { org: OrgId, env: EnvId, version: u32, name: &'a SecretKey },
     /// A value of configuration. Drafts are encrypted before their version is known, so that is not a part.
@@ -22,7 +22,7 @@ pub(crate) enum Place<'a> {
     Login { state: &'a str },
 }
 
-impl Place<'_> {
+impl AssociatedData<'_> {
     fn bytes(&self) -> Vec<u8> {
         let id = u128::to_be_bytes;
         match *self {
@@ -145,7 +145,7 @@ impl DataKey {
     }
 
     /// Encrypts a value for its place.
-    pub(crate) fn seal(&self, random: &dyn rt::Random, place: &Place<'_>, value: &str) -> Sealed {
+    pub(crate) fn seal(&self, random: &dyn rt::Random, place: &AssociatedData<'_>, value: &str) -> Sealed {
         self.cipher.seal(random, &place.bytes(), value.as_bytes()).into()
     }
 
@@ -153,7 +153,7 @@ impl DataKey {
     ///
     /// # Errors
     /// It was changed, or encrypted for another place.
-    pub(crate) fn open(&self, place: &Place<'_>, sealed: &Sealed) -> Result<String, KeyError> {
+    pub(crate) fn open(&self, place: &AssociatedData<'_>, sealed: &Sealed) -> Result<String, KeyError> {
         let value = self.cipher.open(&place.bytes(), sealed.as_bytes()).ok_or(KeyError::Changed)?;
         String::from_utf8(value).map_err(|_| KeyError::Changed)
     }
@@ -185,16 +185,16 @@ mod tests {
         let name: SecretKey = "DATABASE_URL".parse().expect("a name");
         let other: SecretKey = "DATABASE_URI".parse().expect("a name");
         let (org, env) = (OrgId::from_u128(1), EnvId::from_u128(2));
-        let home = Place::Secret { org, env, version: 3, name: &name };
+        let home = AssociatedData::Secret { org, env, version: 3, name: &name };
         let sealed = key.seal(&dice, &home, "größer");
         assert_eq!(key.open(&home, &sealed).expect("at home"), "größer");
         assert_eq!(sealed.as_bytes().len(), "größer".len() + types::limits::SECRET_SEAL);
         assert_ne!(sealed, key.seal(&dice, &home, "größer"), "each time with another nonce");
         for moved in [
-            Place::Secret { org: OrgId::from_u128(2), env, version: 3, name: &name },
-            Place::Secret { org, env: EnvId::from_u128(1), version: 3, name: &name },
-            Place::Secret { org, env, version: 4, name: &name },
-            Place::Secret { org, env, version: 3, name: &other },
+            AssociatedData::Secret { org: OrgId::from_u128(2), env, version: 3, name: &name },
+            AssociatedData::Secret { org, env: EnvId::from_u128(1), version: 3, name: &name },
+            AssociatedData::Secret { org, env, version: 4, name: &name },
+            AssociatedData::Secret { org, env, version: 3, name: &other },
         ] {
             assert!(matches!(key.open(&moved, &sealed), Err(KeyError::Changed)), "{moved:?}");
         }

@@ -13,8 +13,8 @@
 mod cipher;
 mod key_source;
 
+pub(crate) use cipher::AssociatedData;
 pub use cipher::DataKey;
-pub(crate) use cipher::Place;
 pub use key_source::Source;
 
 use api::{Code, Problem};

@@ -202,7 +202,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         providers: options
             .providers
             .as_ref()
-            .map_or_else(Default::default, |told| Providers::new(told, &options.egress)),
+            .map_or_else(Default::default, |settings| Providers::new(settings, &options.egress)),
         hashers: Hashers::default(),
         rate_limiter: layers::rate_limit::RateLimiter::new(
             options.requests_per_second,

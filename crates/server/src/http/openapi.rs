@@ -162,9 +162,9 @@ fn answer(says: Answer) -> Response {
     let answer = ResponseBuilder::new().description("Done.");
     match says {
         Answer::Json(one) => answer.content("application/json", shape(&one.name())).build(),
-        Answer::Either(done, told) => {
+        Answer::Either(done, alternative) => {
             let of = |shape: Shape| RefOr::Ref(Ref::from_schema_name(shape.name()));
-            let either = OneOfBuilder::new().item(of(done)).item(of(told)).build();
+            let either = OneOfBuilder::new().item(of(done)).item(of(alternative)).build();
             let content = ContentBuilder::new().schema(Some(RefOr::T(Schema::OneOf(either)))).build();
             answer.content("application/json", content).build()
         }

@@ -28,7 +28,7 @@ pub(crate) enum Lane {
 }
 
 /// A place in a queue.
-pub(crate) struct Place {
+pub(crate) struct QueueSlot {
     all: Arc<Semaphore>,
     strangers: Option<Arc<Semaphore>>,
     place: OwnedSemaphorePermit,
@@ -47,18 +47,18 @@ impl Default for Hashers {
 
 impl Hashers {
     /// Fails if the queue is full.
-    pub(crate) fn place(&self, lane: Lane) -> Result<Place> {
+    pub(crate) fn place(&self, lane: Lane) -> Result<QueueSlot> {
         let full = |_| {
             let detail = format!("{} passwords wait to be looked at", limits::PASSWORDS_WAITING);
             refused(Code::Unavailable, detail)
         };
         let place = self.places[lane as usize].clone().try_acquire_owned().map_err(full)?;
         let strangers = (lane == Lane::Strangers).then(|| self.strangers.clone());
-        Ok(Place { all: self.all.clone(), strangers, place })
+        Ok(QueueSlot { all: self.all.clone(), strangers, place })
     }
 }
 
-impl Place {
+impl QueueSlot {
     /// Waits for a hasher and runs `work` on a blocking thread.
     async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
         let Self { all, strangers, place } = self;

@@ -278,11 +278,11 @@ fn hint(code: Code) -> Option<&'static str> {
         Code::RequestAhead => Some("one of the two clocks is wrong: holdfast doctor"),
         Code::RouteTaken => Some("holdfast routes"),
         Code::NoSuchProcess => Some("holdfast status"),
-        Code::PreconditionFailed | Code::VersionConflict => {
-            Some("read the current state and try again")
-        }
+        Code::PreconditionFailed | Code::VersionConflict => Some("read the current state and try again"),
         Code::FourEyes => Some("ask another user of the org to review it"),
-        Code::NotAWriter => Some("ask one of the writers to do it, or ask to be added to the writers of the namespace"),
+        Code::NotAWriter => {
+            Some("ask one of the writers to do it, or ask to be added to the writers of the namespace")
+        }
         _ => None,
     }
 }

@@ -416,12 +416,12 @@ impl PeerServer {
         if under_way.len() >= limits::PEER_REQUESTS {
             let why = format!("{} requests are in progress", limits::PEER_REQUESTS);
             // If the queue is full, earlier responses are not being read either.
-            let _told = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
+            let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
         if let Some(sender) = self.log.sender(&request.bytes).filter(|sender| *sender != peer) {
             let why = format!("{peer} says that it is {sender}");
-            let _told = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
+            let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
         let (log, outbox) = (Arc::clone(&self.log), outbox.clone());

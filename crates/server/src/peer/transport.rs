@@ -120,7 +120,7 @@ impl Transport for PeerTransport {
         to: NodeId,
         member: &Member,
         message: Bytes,
-        patience: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (inner, member) = (Arc::clone(&self.0), member.clone());
         async move {
@@ -134,10 +134,10 @@ impl Transport for PeerTransport {
             let waits = Caller(Arc::clone(&state));
             inner.enqueue(to, &member, PeerRequest { message, send_state: state, response: answer })?;
             drop(inner);
-            let why = match timeout(patience, response).await {
+            let why = match timeout(time_limit, response).await {
                 Ok(Ok(answer)) => return answer,
                 Ok(Err(_)) => "this member has closed the connection".to_owned(),
-                Err(_) => format!("no answer within {} ms", patience.as_millis()),
+                Err(_) => format!("no answer within {} ms", time_limit.as_millis()),
             };
             match waits.0.is_sent() {
                 true => Err(TransportError::Lost(why)),

@@ -221,7 +221,7 @@ fn owner_of(state: &Decided, envelope: &Envelope) -> Belongs {
 }
 
 /// Whether a caller may see the text of a verdict, which may name users and tokens.
-fn is_told(caller: &Caller, event: &domain::Event) -> bool {
+fn may_see_verdict(caller: &Caller, event: &domain::Event) -> bool {
     match event {
         domain::Event::RequestDecided { principal, verdict: Verdict::Executed(done), .. } => {
             let of_apps = done.app.is_some() || done.env.is_some();
@@ -237,7 +237,7 @@ fn is_told(caller: &Caller, event: &domain::Event) -> bool {
 fn row(state: &Arc<Decided>, caller: &Caller, envelope: &Envelope) -> EventRow {
     let (kind, id) = subject(envelope.event.subject(), &state.cluster);
     let mut data = data(&envelope.event);
-    if !is_told(caller, &envelope.event)
+    if !may_see_verdict(caller, &envelope.event)
         && let Some(fields) = data.as_object_mut()
     {
         fields.remove("verdict");

@@ -2,7 +2,7 @@
 //! them, and for service principals with the scope to reveal one.
 
 use super::{cluster, config::NamespaceRef, environments::EnvironmentRef, instances};
-use crate::encryption::{DataKey, Place};
+use crate::encryption::{AssociatedData, DataKey};
 use crate::http::{
     Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned, Write,
     layers::forwarding, missing, page, refused,
@@ -123,14 +123,14 @@ pub(crate) async fn set(write: Write<SecretsRequest>, _: EnvironmentRef) -> Resu
     if let Some(current) = bundle.and_then(|bundle| bundle.current()) {
         secrets.retain(|name, value| {
             let text = current.values.get(name).and_then(|known| {
-                key.open(&Place::Secret { org, env, version: known.since, name }, &known.sealed).ok()
+                key.open(&AssociatedData::Secret { org, env, version: known.since, name }, &known.sealed).ok()
             });
             // A name that is both set and unset is set.
             unset.contains(name) || text.as_deref() != Some(value.reveal())
         });
     }
     let seal = |(name, value): (SecretKey, SecretText)| {
-        let home = Place::Secret { org, env, version: base + 1, name: &name };
+        let home = AssociatedData::Secret { org, env, version: base + 1, name: &name };
         let sealed = key.seal(http.core.random(), &home, value.reveal());
         (name, sealed)
     };
@@ -178,7 +178,7 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let bundle = state.secrets.bundles.get(&env).ok_or_else(gone)?;
     let value = bundle.current().and_then(|current| current.values.get(&name)).ok_or_else(gone)?;
     let key = opened(http, env, &bundle.key).await?;
-    let home = Place::Secret { org, env, version: value.since, name: &name };
+    let home = AssociatedData::Secret { org, env, version: value.since, name: &name };
     let text = key.open(&home, &value.sealed).map_err(Problem::from)?;
     let by = write.caller.actor();
     tracing::warn!(%by,secret=%name,env=%state.env_label(env),"revealing a secret");
@@ -240,7 +240,7 @@ fn delivered(
 ) -> Result<Option<BTreeMap<SecretKey, SecretText>>> {
     let Some(found) = bundle.versions.get(&version) else { return Ok(None) };
     let open = |(name, value): (&SecretKey, &SecretValue)| -> Result<(SecretKey, SecretText)> {
-        let home = Place::Secret { org, env, version: value.since, name };
+        let home = AssociatedData::Secret { org, env, version: value.since, name };
         let text = key.open(&home, &value.sealed).map_err(Problem::from)?;
         Ok((name.clone(), SecretText::new(text)))
     };

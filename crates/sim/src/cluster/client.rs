@@ -15,7 +15,7 @@ use tokio::{sync::oneshot, time::Instant};
 use types::NodeId;
 
 /// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 /// Recent requests that a client remembers and may resend.
 const REMEMBERED: usize = 12;
 
@@ -94,7 +94,7 @@ pub(crate) async fn ask(world: &Arc<World>, node: NodeId, proposal: Proposal) ->
     Some(answer)
 }
 
-/// Runs this in a process and waits for the result, at most [`PATIENCE`].
+/// Runs this in a process and waits for the result, at most [`TIMEOUT`].
 pub(crate) async fn in_process<T: 'static>(
     process: Process,
     what: impl Future<Output = T> + 'static,
@@ -103,7 +103,7 @@ pub(crate) async fn in_process<T: 'static>(
     SimTasks::here()?.spawn_in(process, async move {
         let _gave_up = sender.send(what.await);
     });
-    tokio::time::timeout(PATIENCE, receiver).await.ok()?.ok()
+    tokio::time::timeout(TIMEOUT, receiver).await.ok()?.ok()
 }
 
 /// A linearizable read.

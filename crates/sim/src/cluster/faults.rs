@@ -377,8 +377,8 @@ async fn fence(world: Arc<World>, node: NodeId) {
 pub(crate) async fn hand_over(world: Arc<World>, node: NodeId, to: NodeId) {
     let Some((process, log)) = world.running(node) else { return };
     let (_, why) = world.observed_by(node).wanted(to);
-    let patience = Duration::from_millis(1000);
-    let handing = async move { log.hand_over(to, why.as_bytes(), patience).await };
+    let timeout = Duration::from_millis(1000);
+    let handing = async move { log.hand_over(to, why.as_bytes(), timeout).await };
     let result = client::in_process(process, handing).await;
     world.say(|| format!("{} hands over to {}: {result:?}", number(node), number(to)));
     world.count(|tally| match result {

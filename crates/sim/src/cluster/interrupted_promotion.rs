@@ -63,7 +63,7 @@ pub struct CutShort {
     /// Whether there was such an operation at all.
     pub happened: bool,
     /// The result of the promotion; none if there was no response.
-    pub said: Option<Promotion>,
+    pub promotion_result: Option<Promotion>,
     /// Whether the candidate was the leader after recovery.
     pub moved: bool,
 }
@@ -71,7 +71,7 @@ pub struct CutShort {
 #[derive(Clone, Debug, Default)]
 struct PowerCutOutcome {
     happened: bool,
-    said: Option<Promotion>,
+    promotion_result: Option<Promotion>,
     moved: bool,
 }
 
@@ -87,9 +87,9 @@ pub fn cut_short(seed: u64, cut: Cut) -> CutShort {
     let of_three =
         |random: &SimRandom| Plan { members: 3, loses: false, failover: cut.failover, ..plan(random) };
     let round = play(seed, of_three, move |world| whole(world, cut, tell));
-    let PowerCutOutcome { happened, said, moved } =
+    let PowerCutOutcome { happened, promotion_result, moved } =
         came.lock().expect("no code panics while it holds this").clone();
-    CutShort { round, happened, said, moved }
+    CutShort { round, happened, promotion_result, moved }
 }
 
 async fn whole(world: Arc<World>, cut: Cut, came: Arc<Mutex<PowerCutOutcome>>) {
@@ -120,14 +120,14 @@ async fn whole(world: Arc<World>, cut: Cut, came: Arc<Mutex<PowerCutOutcome>>) {
     if round::rest(&world, &tasks).await {
         round::check_invariants(&world);
     }
-    let said = world
+    let promotion_result = world
         .observed(world.era())
         .promotions
         .iter()
         .find(|asked| asked.node == candidate)
         .and_then(|asked| asked.result.clone());
     let moved = round::leader(&world) == Some(candidate);
-    tell(&|came| (came.said, came.moved) = (said.clone(), moved));
+    tell(&|came| (came.promotion_result, came.moved) = (promotion_result.clone(), moved));
 }
 
 /// The two that are not this one, of a cluster of three.

@@ -295,10 +295,10 @@ pub(crate) fn present(world: &World, era: Era) -> BTreeSet<NodeId> {
 }
 
 /// Admits all members.
-pub(crate) async fn form(world: &Arc<World>, patience: Duration) -> bool {
+pub(crate) async fn form(world: &Arc<World>, timeout: Duration) -> bool {
     let begun = Instant::now();
     while world.decides(Era::First).is_none() {
-        if begun.elapsed() > patience {
+        if begun.elapsed() > timeout {
             return false;
         }
         tokio::time::sleep(TICK).await;
@@ -315,8 +315,8 @@ pub(crate) async fn form(world: &Arc<World>, patience: Duration) -> bool {
         if voters(world, Era::First).is_some_and(|voters| voters.len() == wanted) {
             return true;
         }
-        if begun.elapsed() > patience {
-            let what = format!("not formed within {patience:?}");
+        if begun.elapsed() > timeout {
+            let what = format!("not formed within {timeout:?}");
             world.violated(Violation::new(super::round::LIVENESS, what));
             return false;
         }

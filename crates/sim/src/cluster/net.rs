@@ -39,14 +39,14 @@ impl Transport for MemberTransport {
         to: NodeId,
         _member: &Member,
         message: Bytes,
-        _patience: Duration,
+        _timeout: Duration,
     ) -> BoxFuture<'static, Answer> {
         let (world, from, sender) = (Arc::clone(&self.world), self.from, self.process);
         async move {
             world.note(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
-            let (tell, told) = oneshot::channel();
+            let (tell, receiver) = oneshot::channel();
             let Some(delays) = world.delays(from, to) else {
-                return world.silence(tell, told).await;
+                return world.silence(tell, receiver).await;
             };
             let mut tell = Some(tell);
             let doubled = delays.len() > 1;
@@ -63,7 +63,7 @@ impl Transport for MemberTransport {
                 tally.messages += 1;
                 tally.doubled += u64::from(doubled);
             });
-            told.await.unwrap_or_else(|_| Err(TransportError::Lost("no answer came".into())))
+            receiver.await.unwrap_or_else(|_| Err(TransportError::Lost("no answer came".into())))
         }
         .boxed()
     }

@@ -86,8 +86,8 @@ async fn whole(world: Arc<World>, lost: bool, came: Arc<Mutex<(bool, usize, bool
         leader.filter(|leader| *leader != candidate).and_then(|leader| world.running(leader))
     {
         let (_, why) = world.observed(world.era()).wanted(candidate);
-        let patience = Duration::from_millis(1400);
-        let handing = async move { log.hand_over(candidate, why.as_bytes(), patience).await };
+        let timeout = Duration::from_millis(1400);
+        let handing = async move { log.hand_over(candidate, why.as_bytes(), timeout).await };
         let _either = client::in_process(process, handing).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

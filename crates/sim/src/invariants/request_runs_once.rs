@@ -11,14 +11,14 @@ use types::{EventId, RequestId};
 pub const NAME: &str = "request_runs_once";
 
 /// The position of each request: its first and last event.
-pub type Places = BTreeMap<RequestId, (EventId, EventId)>;
+pub type EventRanges = BTreeMap<RequestId, (EventId, EventId)>;
 
 /// The place of each request.
 ///
 /// # Errors
 /// A request has events in two places, or an event cannot be read.
-pub fn places(read: &[Record]) -> Result<Places, Violation> {
-    let mut places = Places::new();
+pub fn places(read: &[Record]) -> Result<EventRanges, Violation> {
+    let mut places = EventRanges::new();
     for record in read {
         let envelope = codec::decode(record.id, record.epoch, &record.bytes)
             .map_err(|error| Violation::new(NAME, format!("event {}: {error}", record.id)))?;

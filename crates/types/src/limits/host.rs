@@ -116,7 +116,7 @@ pub const IMAGES_KEPT: usize = 4;
 /// Images that a host reports to the control plane.
 pub const IMAGES_SHOWN: usize = 200;
 /// The interval at which a host repeats an unchanged image report, in case the server is new.
-pub const IMAGES_TOLD: DurationMs = DurationMs::from_secs(60);
+pub const IMAGES_REPORT_EVERY: DurationMs = DurationMs::from_secs(60);
 /// The delay between a pull and the sync of its layers, so that instances start first.
 pub const IMAGE_SETTLED: DurationMs = DurationMs::from_secs(3);
 /// The interval of image cleanup while a host has enough space.

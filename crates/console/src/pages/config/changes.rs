@@ -165,7 +165,7 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
         (edits_table(view, url, can_edit))
         @if let Some(next) = &view.next { p { a href=(url.with("cursor", next.as_str())) { "More keys" } } }
         (table("steps", "History", "none", &view.steps, &[
-            ("Step", &|step: &ChangeStepRow| html! { (step.told()) }),
+            ("Step", &|step: &ChangeStepRow| html! { (step.label()) }),
             ("User", &|step| html! { @match &step.by { Some(who) => (author(who)), None => "automatic" } }),
             ("Time", &|step| time(step.at, now)),
             ("Comment", &|step| html! { (step.text) }),

@@ -10,7 +10,7 @@ use types::{ConfigKey, EventId, NamespaceId, NamespacePath, ValueKind};
 pub enum Reader<'r> {
     /// A client without an id: it reads what all clients have.
     #[default]
-    Anybody,
+    Anonymous,
     /// The client of this id.
     Client(&'r str),
     /// Reads the newest release, even while it is being rolled out.
@@ -19,7 +19,7 @@ pub enum Reader<'r> {
 
 impl<'r> From<Option<&'r str>> for Reader<'r> {
     fn from(client: Option<&'r str>) -> Self {
-        client.map_or(Self::Anybody, Self::Client)
+        client.map_or(Self::Anonymous, Self::Client)
     }
 }
 
@@ -140,7 +140,7 @@ impl<'c> Seen<'c> {
         let mut decided = false;
         let mut layers = Vec::new();
         for side in &self.0 {
-            let said = match side.entry(key) {
+            let layer = match side.entry(key) {
                 None => Layer::Silent,
                 Some(entry) => match &entry.held {
                     Held::Inherited => Layer::Inherits(entry),
@@ -149,8 +149,8 @@ impl<'c> Seen<'c> {
                     Held::Value(_) => Layer::Holds(entry),
                 },
             };
-            decided |= matches!(said, Layer::Holds(_) | Layer::Deletes(_));
-            layers.push((side.id, said));
+            decided |= matches!(layer, Layer::Holds(_) | Layer::Deletes(_));
+            layers.push((side.id, layer));
         }
         layers
     }
@@ -181,7 +181,7 @@ impl Config {
 
     /// The same for readers without any current rollout, and for readers with all of them.
     pub fn seen_by_all(&self, id: NamespaceId) -> [Seen<'_>; 2] {
-        [Reader::Anybody, Reader::Newest].map(|reader| self.seen(id, reader))
+        [Reader::Anonymous, Reader::Newest].map(|reader| self.seen(id, reader))
     }
 
     /// The inherited values that any client of a namespace reads, each with the namespace that sets it.
@@ -195,7 +195,7 @@ impl Config {
 
     /// The effective value of a key for all clients, and the namespace that sets it.
     pub fn effective(&self, id: NamespaceId, key: &ConfigKey) -> Option<(NamespaceId, &Entry)> {
-        self.seen(id, Reader::Anybody).effective(key)
+        self.seen(id, Reader::Anonymous).effective(key)
     }
 
     /// Whether a key is a secret in a namespace: its value, or where it has none the last that it had there or in one
@@ -219,6 +219,6 @@ impl Config {
         after: (&str, Option<&ConfigKey>),
         take: impl FnMut(&'c ConfigKey, NamespaceId, &'c Entry) -> bool,
     ) {
-        self.seen(id, Reader::Anybody).effective_after(after, take);
+        self.seen(id, Reader::Anonymous).effective_after(after, take);
     }
 }

@@ -72,7 +72,7 @@ impl Rollout {
     pub fn reaches(&self, namespace: NamespaceId, reader: Reader<'_>) -> bool {
         match reader {
             Reader::Newest => true,
-            Reader::Anybody => false,
+            Reader::Anonymous => false,
             Reader::Client(client) => self.reached(namespace, client).is_some(),
         }
     }

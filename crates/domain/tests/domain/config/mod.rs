@@ -148,7 +148,7 @@ impl Desk {
 
     /// The text of the value that holds for everybody.
     pub fn read(&self, namespace: NamespaceId, at: &str) -> Option<String> {
-        self.read_as(Reader::Anybody, namespace, at)
+        self.read_as(Reader::Anonymous, namespace, at)
     }
 
     pub fn read_as(&self, reader: Reader<'_>, namespace: NamespaceId, at: &str) -> Option<String> {

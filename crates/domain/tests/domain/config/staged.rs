@@ -72,7 +72,7 @@ fn named_clients_first_then_a_share_then_everybody() {
     let all = |desk: &Desk, reader: Reader<'_>, at| ["a", "b", "c"].map(|key| desk.read_as(reader, at, key));
     let [old, new] = ["old", "new"].map(|text| Some(text.to_owned()));
     for at in [shop, child] {
-        assert_eq!(all(&desk, Reader::Anybody, at), [old.clone(), old.clone(), None]);
+        assert_eq!(all(&desk, Reader::Anonymous, at), [old.clone(), old.clone(), None]);
         assert_eq!(all(&desk, Reader::Client("web"), at), [old.clone(), old.clone(), None]);
         assert_eq!(all(&desk, Reader::Client("canary"), at), [new.clone(), old.clone(), new.clone()]);
     }
@@ -112,7 +112,7 @@ fn an_abort_is_a_release_that_restores_what_was_there_and_moves_the_base_of_revi
     let aborted = desk.rollout(bob, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
     let kinds: Vec<&str> = aborted.iter().map(Event::kind).collect();
     assert_eq!(kinds, ["rollout.aborted", "change.reopened"]);
-    for reader in [Reader::Anybody, Reader::Client("canary"), Reader::Newest] {
+    for reader in [Reader::Anonymous, Reader::Client("canary"), Reader::Newest] {
         assert_eq!(desk.read_as(reader, shop, "a").as_deref(), Some("old"));
         assert_eq!(desk.read_as(reader, shop, "b"), None);
     }
@@ -540,7 +540,7 @@ impl Run {
         let goes_out = self.desk.world.state.config.rollout(self.places[nth]).is_some();
         let [.., newest] = &self.told[nth].releases[..] else { unreachable!("there is one") };
         let older = self.told[nth].releases.iter().rev().nth(1).filter(|_| goes_out).unwrap_or(newest);
-        assert_eq!(self.values(nth, Reader::Anybody), *older);
+        assert_eq!(self.values(nth, Reader::Anonymous), *older);
         let number = self.release(nth);
         let mut reached = BTreeSet::new();
         for (at, client) in self.clients.iter().enumerate() {

@@ -18,7 +18,7 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{Came, Client, MemberJoinRequest, Outcome, Receipt, ResultBody, routes};
+use api::{Client, MemberJoinRequest, Outcome, Receipt, ResultBody, WriteResult, routes};
 use clap::{Args, Subcommand};
 use types::{DurationMs, EventId};
 
@@ -118,9 +118,9 @@ async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Fai
     let request = MemberJoinRequest { expires_in };
     let call = async |client: &Client| client.write(routes::CLUSTER_JOIN_TOKENS, &[], id, &request).await;
     let made = match write::once(context, id, &context.resolves(id), call).await? {
-        Came::Answered(made) => made,
+        WriteResult::Answered(made) => made,
         // The token is valid until it expires, although it was never shown.
-        Came::Found { state, .. } => {
+        WriteResult::Found { state, .. } => {
             match context.form {
                 Form::Text => output::note("the answer with the secret was lost; create another"),
                 Form::Json => {

@@ -6,7 +6,7 @@ use crate::{
     output::{self, Form},
     roles::{host_name, options::MasterKeyArgs, owner_token, process, server_start_failure},
 };
-use api::{Code, Failover, Fingerprint, Place};
+use api::{Code, Failover, Fingerprint, ServerAddress};
 use clap::Args;
 use serde::Serialize;
 use server::cluster::{self, Invitation, JoinError, Joined, Settings};
@@ -166,7 +166,7 @@ fn settings(args: &PlaceArgs, data_dir: &Path) -> Result<Settings, Failure> {
     settings.listen = args.peer_listen.or(settings.listen);
     if let Some(api) = &args.api {
         let next = "--api https://HOST:PORT: addresses other than loopback need TLS";
-        let place = api.parse::<Place>();
+        let place = api.parse::<ServerAddress>();
         settings.api = place.map_err(|why| Failure::usage(format!("--api {api}: {why}"), next))?.url;
     }
     settings.check().map_err(|why| Failure::usage(why, "holdfast cluster --help"))?;

@@ -297,7 +297,7 @@ fn describe(view: &ChangeView) -> Vec<String> {
     lines.extend(view.steps.iter().map(|step| {
         let by = step.by.as_ref().map_or("automatic", |by| by.name.as_str());
         let text = if step.text.is_empty() { String::new() } else { format!(": {}", step.text) };
-        format!("{}  {by}  {}{text}", output::time(step.at), step.told())
+        format!("{}  {by}  {}{text}", output::time(step.at), step.label())
     }));
     lines
 }

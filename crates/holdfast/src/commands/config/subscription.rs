@@ -3,7 +3,7 @@
 use crate::{context::Context, failure::Failure, output, roles::process};
 use api::{ClientError, Code, Problem};
 use clap::Args;
-use client::{Client, Config, Document, Doors, Freshness, Known, Remote, Settings, Source, Trouble};
+use client::{Client, Config, Document, Freshness, Known, Platform, Remote, Settings, Source, Trouble};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -114,7 +114,7 @@ impl Subscription {
         let clients = std::iter::once(&context.client).chain(&context.others).cloned();
         let servers = Remote::each(clients, &context.org, &args.namespace);
         let names: BTreeSet<String> = servers.iter().map(|server| server.name()).collect();
-        let (client, config) = Client::open(settings, servers, Doors::default()).map_err(|error| {
+        let (client, config) = Client::open(settings, servers, Platform::default()).map_err(|error| {
             Failure::usage(error.to_string(), "holdfast config render --help describes the bootstrap file")
         })?;
         let (namespace, reader) = (args.namespace.clone(), config.clone());

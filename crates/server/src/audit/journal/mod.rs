@@ -277,8 +277,8 @@ impl Journal {
         for _ in 0..TRIES {
             self.repair(end)?;
             // A segment after lost lines is kept short, so that everything before it can be moved away soon.
-            let is_told = end.start.lost.is_some() && end.length > 0 && end.unrecorded.is_none();
-            if end.length >= limits::JOURNAL_SEGMENT || is_told {
+            let is_loss_recorded = end.start.lost.is_some() && end.length > 0 && end.unrecorded.is_none();
+            if end.length >= limits::JOURNAL_SEGMENT || is_loss_recorded {
                 self.seal(end)?;
             }
             let noted = end.unrecorded.clone().map(|reason| (at, position, file_problem(reason)));

@@ -219,12 +219,12 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
         check_write(&found, headers, None)?;
     }
     let introduced = Authenticated { by: found.by, key: Some(found.key) };
-    let told = match found.by {
+    let value = match found.by {
         Credential::Session { person, proof } => format!("{person} {proof}"),
         Credential::Token(token) => token.to_string(),
     };
-    let told = HeaderValue::from_str(&told);
-    request.headers_mut().insert(FORWARDED_SESSION, told.expect("an id and a number can stand in a header"));
+    let value = HeaderValue::from_str(&value);
+    request.headers_mut().insert(FORWARDED_SESSION, value.expect("an id and a number can stand in a header"));
     // Only this server needs the secret.
     request.headers_mut().remove(header::COOKIE);
     request.extensions_mut().insert(introduced);
@@ -307,9 +307,10 @@ pub(crate) fn has_session_cookie(headers: &HeaderMap, connection: &Extensions) -
 /// origin.
 pub(crate) fn check_write(found: &ActiveSession, headers: &HeaderMap, field: Option<&str>) -> Result<()> {
     check_origin(headers)?;
-    let said = headers.get(routes::CSRF).and_then(|value| value.to_str().ok()).or(field).unwrap_or_default();
+    let presented =
+        headers.get(routes::CSRF).and_then(|value| value.to_str().ok()).or(field).unwrap_or_default();
     // Hashed first, so that the comparison time reveals nothing.
-    if Sha256::digest(said.as_bytes()) != Sha256::digest(found.csrf.as_bytes()) {
+    if Sha256::digest(presented.as_bytes()) != Sha256::digest(found.csrf.as_bytes()) {
         let detail = format!("a write of a session needs its CSRF token in {}", routes::CSRF);
         let problem = Problem::new(Code::Forbidden, detail);
         return Err(problem.with_hint("load the page again and send the form from there").into());

@@ -335,14 +335,14 @@ async fn ask_server(
     http: &Http,
     member: &Member,
     ask: JournalRequest,
-    patience: std::time::Duration,
+    timeout: std::time::Duration,
 ) -> std::result::Result<JournalResponse, String> {
     if let Some(event) = member.removed {
         return Err(format!("it is no member since event {event}; what it wrote is in its data directory"));
     }
     match (&http.cluster, member.node) {
         (Some(cluster), Some(node)) if node != cluster.node_id() => {
-            cluster.read_journal(node, &ask, patience).await
+            cluster.read_journal(node, &ask, timeout).await
         }
         _ => {
             // The journal cannot be read while a line waits for the disk.

@@ -23,7 +23,7 @@ use crate::{
 };
 use api::{
     ClusterActRequest, ClusterStatus, Code, Fingerprint, MemberJoinRequest, MemberJoinSecret, MemberRow,
-    Outcome, PeerRefused, Place, Problem, Ready, SnapshotDone, routes as at,
+    Outcome, PeerRefused, Problem, Ready, ServerAddress, SnapshotDone, routes as at,
 };
 use axum::{extract::State, response::Response};
 use bytes::Bytes;
@@ -58,9 +58,9 @@ fn named(cluster: &Cluster, asked: &ClusterActRequest) -> Result<NodeId> {
 pub(crate) fn reached(http: &Http) -> Vec<String> {
     let members = http.cluster.iter().flat_map(|cluster| cluster.log().status().members.into_values());
     let place = |member: Member| {
-        let place = member.api.parse::<Place>().ok()?;
+        let place = member.api.parse::<ServerAddress>().ok()?;
         let pin = place.pin.or(http.pin).filter(|_| place.url.starts_with("https://"));
-        Some(Place { pin, ..place }.to_string())
+        Some(ServerAddress { pin, ..place }.to_string())
     };
     members.filter_map(place).collect()
 }
@@ -88,8 +88,8 @@ async fn opens(cluster: &Cluster, node: NodeId, member: &Member, sealed: EventId
             body: Bytes::new(),
             by: cluster.node_id(),
         };
-        let told = cluster.forward(node, member, ask, limits::PEER_REPORT.into()).await.ok();
-        let ready = told.and_then(|told| serde_json::from_slice::<Ready>(&told.body).ok());
+        let response = cluster.forward(node, member, ask, limits::PEER_REPORT.into()).await.ok();
+        let ready = response.and_then(|response| serde_json::from_slice::<Ready>(&response.body).ok());
         let is_closed = |ready: &Ready| ready.reason.as_ref().is_some_and(|why| why.contains(SEALED));
         if ready.is_some_and(|ready| ready.applied >= sealed && !is_closed(&ready)) {
             return;

@@ -13,7 +13,7 @@ use api::{ActDone, ClusterActRequest, Code, Problem};
 use axum::{extract::State, response::Response};
 use log::{
     Log,
-    cluster::{Denied, Position, Promotion, Said as Voter, Validation},
+    cluster::{Denied, Position, PreVote, Promotion, Validation},
 };
 use serde_json::{Value, json};
 
@@ -93,12 +93,13 @@ fn shown(cluster: &Cluster, validation: &Validation) -> Shown {
     let head = cluster.log().head();
     let name = name_of(cluster, own);
     let before = cluster.log().sequencer().map_or("nobody".to_owned(), |node| name_of(cluster, node));
-    let promises = validation.said.values().filter(|said| matches!(said, Voter::Would(_))).count() + 1;
+    let promises =
+        validation.answers.values().filter(|answer| matches!(answer, PreVote::Would(_))).count() + 1;
     let (voters, needed) = (status.voters.len(), status.voters.len() / 2 + 1);
     let silent: Vec<String> = validation
-        .said
+        .answers
         .iter()
-        .filter(|(_, said)| matches!(said, Voter::Silent(_)))
+        .filter(|(_, answer)| matches!(answer, PreVote::Silent(_)))
         .map(|(node, _)| name_of(cluster, *node))
         .collect();
     let lost = match silent.is_empty() {
@@ -145,7 +146,7 @@ fn shown(cluster: &Cluster, validation: &Validation) -> Shown {
             "epoch": head.epoch.get(),
             "the node that sequences": before,
             "this node's last entry": validation.own.last.map(|id| id.index + 1),
-            "who promises": validation.said.iter().filter(|(_, said)| matches!(said, Voter::Would(_))).map(|(node, _)| node.to_string()).collect::<Vec<_>>(),
+            "who promises": validation.answers.iter().filter(|(_, answer)| matches!(answer, PreVote::Would(_))).map(|(node, _)| node.to_string()).collect::<Vec<_>>(),
         }),
         reason: Reason::Required,
         ..Shown::default()
@@ -154,10 +155,10 @@ fn shown(cluster: &Cluster, validation: &Validation) -> Shown {
 
 /// What each member has reported.
 fn facts(cluster: &Cluster, validation: &Validation) -> Value {
-    let row = |node, said: &str, position: Option<&Position>| {
+    let row = |node, answer: &str, position: Option<&Position>| {
         json!({
             "member": name_of(cluster, node),
-            "says": said,
+            "says": answer,
             "last_entry": position.and_then(|at| at.last).map(|id| id.index + 1),
             "committed": position.map(|at| at.committed.get()),
             "epoch": position.map(|at| at.epoch.get()),
@@ -165,20 +166,20 @@ fn facts(cluster: &Cluster, validation: &Validation) -> Value {
         })
     };
     let mut facts = vec![row(cluster.node_id(), "is to be promoted", Some(&validation.own))];
-    facts.extend(validation.said.iter().map(|(node, said)| {
-        let (words, position) = words(said);
+    facts.extend(validation.answers.iter().map(|(node, answer)| {
+        let (words, position) = words(answer);
         row(*node, &words, position)
     }));
     json!(facts)
 }
 
-fn words(said: &Voter) -> (String, Option<&Position>) {
-    match said {
-        Voter::Would(at) => ("would vote for it".into(), Some(at)),
-        Voter::HearsLeader(at) => ("hears a leader".into(), Some(at)),
-        Voter::IsAhead(at) => ("has more entries".into(), Some(at)),
-        Voter::KnowsLater(at) => ("knows of a later election".into(), Some(at)),
-        Voter::Leads(at) => ("leads".into(), Some(at)),
-        Voter::Silent(error) => (format!("silent, which proves nothing: {error}"), None),
+fn words(answer: &PreVote) -> (String, Option<&Position>) {
+    match answer {
+        PreVote::Would(at) => ("would vote for it".into(), Some(at)),
+        PreVote::HearsLeader(at) => ("hears a leader".into(), Some(at)),
+        PreVote::IsAhead(at) => ("has more entries".into(), Some(at)),
+        PreVote::KnowsLater(at) => ("knows of a later election".into(), Some(at)),
+        PreVote::Leads(at) => ("leads".into(), Some(at)),
+        PreVote::Silent(error) => (format!("silent, which proves nothing: {error}"), None),
     }
 }

@@ -149,8 +149,7 @@ fn not_recorded(client: &ClientId, why: ReportError) -> ApiError {
     match why {
         ReportError::OfAnother => {
             let detail = format!("another caller has recently reported as the client {client}");
-            let hint =
-                "give each client a name of its own, or wait until it has had no report for 2 minutes";
+            let hint = "give each client a name of its own, or wait until it has had no report for 2 minutes";
             Problem::new(Code::Conflict, detail).with_hint(hint).into()
         }
         ReportError::TooManyOfOne => {

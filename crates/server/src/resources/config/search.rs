@@ -32,7 +32,7 @@ fn found(state: &Decided, org: OrgId, query: SearchQuery) -> Result<Page<ValueRo
             _ => Bound::Unbounded,
         };
         // Without staged releases.
-        let seen = state.config.seen(*id, Reader::Anybody);
+        let seen = state.config.seen(*id, Reader::Anonymous);
         for (key, _) in namespace.entries.range::<_, str>((after, Bound::Unbounded)) {
             if page.is_full() {
                 let next = looked_at.map(|(path, key)| format!("{path} {key}"));

@@ -313,7 +313,9 @@ fn page(reader: Reader, first: Option<Message>) -> Response {
         match page.follows().await {
             Ok(next) => Some((Ok(piece), (Some(page), next))),
             // The response is cut off, so that clients notice it is incomplete.
-            Err(FeedEnded) => Some((Err(std::io::Error::other("further changes cannot be read")), (None, None))),
+            Err(FeedEnded) => {
+                Some((Err(std::io::Error::other("further changes cannot be read")), (None, None)))
+            }
         }
     });
     let mut headers = HeaderMap::new();

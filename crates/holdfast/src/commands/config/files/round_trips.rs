@@ -3,7 +3,7 @@
 use super::*;
 use crate::commands::config::import::map_variables;
 use api::{ValueRow, display::Side};
-use client::{Client, Doors, Settings, form};
+use client::{Client, Platform, Settings, form};
 use formats::{Annotated, without_line_end};
 use serde_json::Value as Json;
 use std::{collections::BTreeMap, path::Path, sync::Arc};
@@ -58,7 +58,7 @@ fn of(values: &Values) -> Meant {
 fn bootstrapped(path: &Path) -> Meant {
     let settings = Settings::new("main".parse().expect("a name"), "shop".parse().expect("a namespace"));
     let settings = Settings { bootstrap: Some(path.to_owned()), ..settings };
-    let (_client, config) = Client::open(settings, Vec::new(), Doors::default()).expect("it is sound");
+    let (_client, config) = Client::open(settings, Vec::new(), Platform::default()).expect("it is sound");
     let document = config.known().document.clone();
     meant(document.values.values().map(|row| (&row.key, row.kind, &row.value)))
 }

@@ -98,15 +98,15 @@ impl Fetch {
             None => FetchError(whole(&error)),
         };
         let mut answer = request.header(ACCEPT, "application/json").send().await.map_err(failed)?;
-        let mut told = Response { status: answer.status(), body: Vec::new() };
+        let mut response = Response { status: answer.status(), body: Vec::new() };
         while let Some(piece) = answer.chunk().await.map_err(failed)? {
-            if told.body.len() + piece.len() > limits::PROVIDER_ANSWER {
+            if response.body.len() + piece.len() > limits::PROVIDER_ANSWER {
                 let most = limits::PROVIDER_ANSWER;
                 return Err(FetchError(format!("{url} answers with more than {most} bytes")));
             }
-            told.body.extend_from_slice(&piece);
+            response.body.extend_from_slice(&piece);
         }
-        Ok(told)
+        Ok(response)
     }
 }
 

@@ -53,7 +53,8 @@ impl Providers {
     /// The providers of validated settings. They are contacted at the first login.
     pub(crate) fn new(settings: &Settings, policy: &Policy) -> Self {
         let all = settings.providers.iter();
-        let all = all.map(|told| Client::new(told, settings.callback(&told.name), policy)).collect();
+        let all =
+            all.map(|provider| Client::new(provider, settings.callback(&provider.name), policy)).collect();
         Self { all, pending: Pending::default(), secure: settings.url.starts_with("https:") }
     }
 

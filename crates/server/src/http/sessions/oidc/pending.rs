@@ -4,7 +4,7 @@
 //! encrypted in a cookie, so that many open logins use no memory here.
 
 use crate::{
-    encryption::{DataKey, Place},
+    encryption::{AssociatedData, DataKey},
     http::sessions::{self, devices::Device},
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -46,7 +46,7 @@ impl Pending {
     pub(crate) fn seal(&self, random: &dyn rt::Random, state: &str, login: &PendingLogin) -> String {
         let key = self.key.get_or_init(|| DataKey::fresh(random));
         let plain = serde_json::to_string(login).expect("it is plain data");
-        BASE64_URL_SAFE_NO_PAD.encode(key.seal(random, &Place::Login { state }, &plain).as_bytes())
+        BASE64_URL_SAFE_NO_PAD.encode(key.seal(random, &AssociatedData::Login { state }, &plain).as_bytes())
     }
 
     /// The login of a state parameter, if it is valid for this provider and browser.
@@ -58,7 +58,7 @@ impl Pending {
         now: Timestamp,
     ) -> Option<PendingLogin> {
         let sealed = BASE64_URL_SAFE_NO_PAD.decode(kept).ok()?;
-        let plain = self.key.get()?.open(&Place::Login { state }, &sealed.into()).ok()?;
+        let plain = self.key.get()?.open(&AssociatedData::Login { state }, &sealed.into()).ok()?;
         let login: PendingLogin = serde_json::from_str(&plain).ok()?;
         let is_first = login.provider.as_str() == provider && is_in_time(login.begun, now);
         (is_first && self.use_once(state, login.begun, now)).then_some(login)

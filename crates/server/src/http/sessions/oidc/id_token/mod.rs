@@ -185,8 +185,8 @@ impl Expected<'_> {
 /// The payload of a token if one of these keys signed it (RFC 7515, section 5.2).
 fn signed(token: &str, keys: &Keys) -> Result<Vec<u8>, InvalidToken> {
     let shape = || InvalidToken::Unreadable("it is malformed");
-    let (said, signature) = token.rsplit_once('.').ok_or_else(shape)?;
-    let (head, claims) = said.split_once('.').ok_or_else(shape)?;
+    let (message, signature) = token.rsplit_once('.').ok_or_else(shape)?;
+    let (head, claims) = message.split_once('.').ok_or_else(shape)?;
     let [head, claims, signature] = [head, claims, signature].map(decoded);
     let head: Head = serde_json::from_slice(&head.ok_or_else(shape)?).map_err(|_| shape())?;
     if head.crit.is_some() {
@@ -199,27 +199,28 @@ fn signed(token: &str, keys: &Keys) -> Result<Vec<u8>, InvalidToken> {
             && key.alg.as_ref().is_none_or(|alg| *alg == head.alg)
             && key.usage.as_ref().is_none_or(|usage| usage == "sig")
     };
-    let is_good = keys.0.iter().filter(is_meant).any(|key| key.signed(algorithm, said, &signature).is_some());
+    let is_good =
+        keys.0.iter().filter(is_meant).any(|key| key.signed(algorithm, message, &signature).is_some());
     if is_good { Ok(claims) } else { Err(InvalidToken::Key) }
 }
 
 impl Key {
     /// Verifies a signature; none if the key has another type or did not sign it.
-    fn signed(&self, algorithm: Algorithm, said: &str, signature: &[u8]) -> Option<()> {
-        let said = said.as_bytes();
+    fn signed(&self, algorithm: Algorithm, message: &str, signature: &[u8]) -> Option<()> {
+        let message = message.as_bytes();
         match algorithm {
             Algorithm::Rsa(parameters) if self.kty == "RSA" => {
                 let (n, e) = (number(&self.n)?, number(&self.e)?);
-                RsaPublicKeyComponents { n, e }.verify(parameters, said, signature).ok()
+                RsaPublicKeyComponents { n, e }.verify(parameters, message, signature).ok()
             }
             Algorithm::Ecdsa(curve, name, size) if self.kty == "EC" && self.crv == name => {
                 let (x, y) = (decoded(&self.x)?, decoded(&self.y)?);
                 let fits = x.len() == size && y.len() == size;
                 let point = fits.then(|| [&[4][..], &x, &y].concat())?;
-                UnparsedPublicKey::new(curve, point).verify(said, signature).ok()
+                UnparsedPublicKey::new(curve, point).verify(message, signature).ok()
             }
             Algorithm::Ed25519 if self.kty == "OKP" && self.crv == "Ed25519" => {
-                UnparsedPublicKey::new(&signature::ED25519, decoded(&self.x)?).verify(said, signature).ok()
+                UnparsedPublicKey::new(&signature::ED25519, decoded(&self.x)?).verify(message, signature).ok()
             }
             _ => None,
         }
