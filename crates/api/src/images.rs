@@ -1,5 +1,6 @@
 //! Images on nodes.
 
+use crate::pagination::{Cell, Column, Listed};
 use serde::{Deserialize, Serialize};
 use types::{ByteSize, Digest, Name, Timestamp};
 use utoipa::ToSchema;
@@ -46,4 +47,40 @@ pub enum ImageNeed {
     Rollback,
     /// It is unused.
     Unused,
+}
+
+/// An image with its node, as a row of the list of all images.
+#[derive(Clone, Debug)]
+pub struct NodeImage {
+    node: Name,
+    image: ImageRow,
+}
+
+impl NodeImages {
+    /// One row per image.
+    pub fn rows(&self) -> impl Iterator<Item = NodeImage> {
+        self.images.iter().map(|image| NodeImage { node: self.node.clone(), image: image.clone() })
+    }
+}
+
+impl Listed for NodeImage {
+    const EMPTY: &'static str = "no node has reported an image yet";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Node", |row, _| Cell::text(&row.node)),
+        ("Image", |row, _| Cell::Text(row.image.reference.clone())),
+        ("Digest", |row, _| Cell::Id(row.image.digest.hex().chars().take(12).collect())),
+        ("Size", |row, _| Cell::text(whole_mib(row.image.size))),
+        ("Only here", |row, _| Cell::text(whole_mib(row.image.own))),
+        ("Needed by", |row, _| match row.image.needed {
+            ImageNeed::Runs => Cell::Text(row.image.environments.join(",")),
+            ImageNeed::Rollback => Cell::text("rollback"),
+            ImageNeed::Unused => Cell::None,
+        }),
+        ("Started", |row, _| Cell::Ago(row.image.used)),
+    ];
+}
+
+/// A size rounded up to whole mebibytes.
+pub fn whole_mib(size: ByteSize) -> ByteSize {
+    ByteSize::from_mib(size.bytes().div_ceil(1 << 20))
 }

@@ -93,7 +93,7 @@ pub use deploys::{
 };
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
-pub use images::{ImageNeed, ImageRow, NodeImages};
+pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
 pub use instances::InstanceRow;
 pub use logs::{LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery};
 pub use node_client::NodeClient;
@@ -105,8 +105,8 @@ pub use problem::{Code, Outcome, Problem};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};
 pub use requests::{RequestState, RequestVerdict};
 pub use secrets::{
-    KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsInstance,
-    SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
+    KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsChange,
+    SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
 };
 pub use sending::{Sending, WriteResult};
 pub use server_address::{Fingerprint, ServerAddress};

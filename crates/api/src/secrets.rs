@@ -178,3 +178,78 @@ impl Listed for SecretsInstance {
         ("Version", |instance, _| Cell::maybe(instance.version)),
     ];
 }
+
+/// A version of secrets with what it changed, as a row of the history.
+#[derive(Clone, Debug)]
+pub struct SecretsChange {
+    version: SecretsVersionRow,
+    what: String,
+}
+
+impl SecretsChange {
+    /// The rows for versions that are ordered newest first.
+    pub fn of(versions: &[SecretsVersionRow]) -> Vec<Self> {
+        let older = versions.iter().skip(1).map(Some).chain([None]);
+        versions
+            .iter()
+            .zip(older)
+            .map(|(row, older)| Self { version: row.clone(), what: what(row, older) })
+            .collect()
+    }
+}
+
+impl Listed for SecretsChange {
+    const EMPTY: &'static str = "no secrets were ever set";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Version", |row, _| Cell::text(row.version.version)),
+        ("At", |row, _| Cell::Time(row.version.at)),
+        ("By", |row, _| Cell::Text(row.version.by.clone())),
+        ("Instances", |row, _| Cell::text(row.version.instances)),
+        ("What", |row, _| Cell::Text(row.what.clone())),
+        ("Has", |row, _| Cell::Text(named(&row.version.names))),
+    ];
+}
+
+fn named(names: &[SecretKey]) -> String {
+    names.iter().map(SecretKey::as_str).collect::<Vec<_>>().join(" ")
+}
+
+/// The difference between a version and the previous one.
+fn what(row: &SecretsVersionRow, older: Option<&SecretsVersionRow>) -> String {
+    match row.back_to {
+        Some(0) => return "back to none".to_owned(),
+        Some(earlier) => return format!("back to version {earlier}"),
+        None => {}
+    }
+    let before = older.iter().flat_map(|older| &older.names);
+    let unset: Vec<SecretKey> = before.filter(|name| !row.names.contains(name)).cloned().collect();
+    let parts = [("set", &row.set), ("unset", &unset)].into_iter().filter(|(_, names)| !names.is_empty());
+    parts.map(|(verb, names)| format!("{verb} {}", named(names))).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_says_what_it_has_made_different() {
+        let keys = |names: &[&str]| -> Vec<SecretKey> {
+            names.iter().map(|name| name.parse().expect("a name")).collect()
+        };
+        let row = |names: &[&str], set: &[&str], back_to| SecretsVersionRow {
+            version: 1,
+            by: String::new(),
+            at: types::Timestamp::from_ms(0),
+            names: keys(names),
+            set: keys(set),
+            back_to,
+            instances: 0,
+        };
+        let first = row(&["A", "B"], &["A", "B"], None);
+        assert_eq!(what(&first, None), "set A B");
+        assert_eq!(what(&row(&["A"], &[], None), Some(&first)), "unset B");
+        assert_eq!(what(&row(&["A", "C"], &["C"], None), Some(&first)), "set C, unset B");
+        assert_eq!(what(&row(&["A"], &[], Some(1)), Some(&first)), "back to version 1");
+        assert_eq!(what(&row(&[], &[], Some(0)), Some(&first)), "back to none");
+    }
+}

@@ -8,8 +8,8 @@ use crate::{
     password,
 };
 use api::{
-    RevealRequest, SecretText, SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus,
-    SecretsVersionRow, routes,
+    RevealRequest, SecretText, SecretsChange, SecretsInstance, SecretsRequest, SecretsRollbackRequest,
+    SecretsStatus, routes,
 };
 use clap::Subcommand;
 use formats::{
@@ -267,37 +267,8 @@ async fn history(context: &Context, place: &EnvironmentName) -> Result<(), Failu
         output::json(&rows);
         return Ok(());
     }
-    let row = |(row, older): (&SecretsVersionRow, Option<&SecretsVersionRow>)| {
-        vec![
-            row.version.to_string(),
-            output::time(row.at),
-            row.by.clone(),
-            row.instances.to_string(),
-            what(row, older),
-            named(&row.names),
-        ]
-    };
-    let older = rows.iter().skip(1).map(Some).chain([None]);
-    let rows: Vec<Vec<String>> = rows.iter().zip(older).map(row).collect();
-    output::table(&["VERSION", "AT", "BY", "INSTANCES", "WHAT", "HAS"], &rows, "no secrets were ever set");
+    output::table_of(&SecretsChange::of(&rows), context.client.time());
     Ok(())
-}
-
-fn named(names: &[SecretKey]) -> String {
-    names.iter().map(SecretKey::as_str).collect::<Vec<_>>().join(" ")
-}
-
-/// The difference between a version and the previous one.
-fn what(row: &SecretsVersionRow, older: Option<&SecretsVersionRow>) -> String {
-    match row.back_to {
-        Some(0) => return "back to none".to_owned(),
-        Some(earlier) => return format!("back to version {earlier}"),
-        None => {}
-    }
-    let before = older.iter().flat_map(|older| &older.names);
-    let unset: Vec<SecretKey> = before.filter(|name| !row.names.contains(name)).cloned().collect();
-    let parts = [("set", &row.set), ("unset", &unset)].into_iter().filter(|(_, names)| !names.is_empty());
-    parts.map(|(verb, names)| format!("{verb} {}", named(names))).collect::<Vec<_>>().join(", ")
 }
 
 async fn rotate(context: &Context) -> Result<(), Failure> {
@@ -359,27 +330,5 @@ mod tests {
         let (secrets, missing) = (Vec::new(), Vec::new());
         let status = SecretsStatus { version: 2, secrets, missing, deploy: None, instances };
         assert_eq!(behind(&status), 2);
-    }
-
-    #[test]
-    fn a_version_says_what_it_has_made_different() {
-        let keys = |names: &[&str]| -> Vec<SecretKey> {
-            names.iter().map(|name| name.parse().expect("a name")).collect()
-        };
-        let row = |names: &[&str], set: &[&str], back_to| SecretsVersionRow {
-            version: 1,
-            by: String::new(),
-            at: types::Timestamp::from_ms(0),
-            names: keys(names),
-            set: keys(set),
-            back_to,
-            instances: 0,
-        };
-        let first = row(&["A", "B"], &["A", "B"], None);
-        assert_eq!(what(&first, None), "set A B");
-        assert_eq!(what(&row(&["A"], &[], None), Some(&first)), "unset B");
-        assert_eq!(what(&row(&["A", "C"], &["C"], None), Some(&first)), "set C, unset B");
-        assert_eq!(what(&row(&["A"], &[], Some(1)), Some(&first)), "back to version 1");
-        assert_eq!(what(&row(&[], &[], Some(0)), Some(&first)), "back to none");
     }
 }
