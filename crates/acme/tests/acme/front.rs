@@ -105,6 +105,8 @@ pub struct Front {
     state: Mutex<State>,
     world: Arc<World>,
     client: reqwest::Client,
+    /// Pebble gets one request at a time: with many at once, version 2.4 has stopped answering.
+    turn: tokio::sync::Mutex<()>,
     signer: rcgen::Issuer<'static, KeyPair>,
 }
 
@@ -119,6 +121,7 @@ impl Front {
                 ..State::default()
             }),
             world,
+            turn: tokio::sync::Mutex::default(),
             client: reqwest::Client::builder()
                 .no_proxy()
                 .http1_only()
@@ -192,6 +195,7 @@ impl Front {
         // Pebble makes its URLs from the `Host` header, which is passed on.
         let url = format!("https://{}{path}", self.state().upstream.expect("set at the start"));
         let request = self.client.request(head.method.clone(), url).headers(head.headers.clone()).body(body);
+        let _turn = self.turn.lock().await;
         let answer = request.send().await.map_err(|_| "pebble is down")?;
         let (status, mut headers) = (answer.status(), answer.headers().clone());
         let mut body = answer.bytes().await.map_err(|_| "cut")?;
