@@ -181,7 +181,7 @@ impl SimTasks {
             return handle;
         }
         let future = async move {
-            let _nobody_waits = tell.send(future.await);
+            let _nobody_waits = sender.send(future.await);
         };
         let wake =
             Arc::new(WakeOne { task, queued: AtomicBool::new(false), inbox: Arc::clone(&self.0.inbox) });

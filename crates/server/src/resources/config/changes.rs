@@ -4,7 +4,8 @@
 //! checks; so the routes are open to all users of the org.
 
 use super::{NamespaceRef, find_namespace, next_steps, rollouts, unconditional};
-use super::{change_to_api, from_api, to_api};
+use super::{change_to_api, from_api};
+use crate::config::to_api;
 use crate::http::{
     ApiError, Caller, GuardedAction, Http, Path, Query, Read, Result, Shown, Versioned, Write,
     confirmation::Reason,

@@ -1,8 +1,9 @@
 //! Namespaces: list, create, change, delete.
 
+use super::from_api;
 use super::from_api::setting;
 use super::{NamespaceRef, VersionedNamespace, expected_change};
-use super::{from_api, to_api};
+use crate::config::to_api;
 use crate::http::{
     ApiError, Confirm, GuardedAction, Read, Result, Shown, Write,
     guarded_action::{bound, proof},
