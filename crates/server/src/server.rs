@@ -6,16 +6,13 @@ use crate::{
     cluster::{Cluster, OpenError, RepairProgress, Services, Settings},
     core::{Answer, Core, StartError, reconciler},
     encryption::{Keyring, Source},
-    http::{self, Listener, serve::Transport},
+    http::{self, Listener, serve::Transport, sessions::providers},
     peer::{ApiCertificates, CaError, Identity},
-    resources::{
-        certificates::worker::Acme,
-        sessions::providers,
-        webhooks::sender::{self, Webhooks},
-    },
+    resources::certificates::worker::Acme,
     secret::Secret,
+    webhooks::{self, Webhooks},
 };
-use api::{Fingerprint, Place};
+use api::{Fingerprint, ServerAddress};
 use domain::{Actor, ClusterCommand, Command, NewToken};
 use egress::Policy;
 use log::Log;
@@ -46,7 +43,7 @@ pub struct Config {
     /// The ports that routes may open.
     pub route_ports: PortRange,
     /// Settings of webhook deliveries.
-    pub webhooks: sender::Settings,
+    pub webhooks: webhooks::Settings,
     /// The ACME client; by default off.
     pub acme: Acme,
     /// Which addresses it may connect to for webhooks, images and logins.
@@ -256,7 +253,7 @@ impl Server {
         let (core, cluster) = (self.core, self.cluster);
         parts.spawn(webhooks.run(core.clone(), stop.clone()));
         parts.spawn(self.config.acme.run(core.clone(), stop.clone()));
-        let router = http::router(core.clone(), options);
+        let router = crate::router(core.clone(), options);
         let backups = self.config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
             let log = Arc::new(cluster.log().clone());
@@ -377,7 +374,7 @@ fn url(listen: SocketAddr, pin: Option<Fingerprint>) -> String {
     // A server on all addresses is reached on loopback.
     let own: IpAddr = if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
     let reached = if listen.ip().is_unspecified() { SocketAddr::new(own, listen.port()) } else { listen };
-    Place { url: format!("https://{reached}"), pin }.to_string()
+    ServerAddress { url: format!("https://{reached}"), pin }.to_string()
 }
 
 /// Opens the log; during a repair `listener` reports the progress.
@@ -580,7 +577,7 @@ mod tests {
             backups: None,
             providers: None,
             route_ports: PortRange::default(),
-            webhooks: sender::Settings::default(),
+            webhooks: webhooks::Settings::default(),
             egress: Policy::default(),
             registries: Policy::default().into(),
             acme: Acme::default(),

@@ -11,9 +11,11 @@
 //! One code path for one member and for many: a server without [`Settings`] is a cluster of one that listens for no
 //! others.
 
+pub(crate) mod clocks;
 mod fitness;
 mod health_monitor;
 mod join;
+pub(crate) mod log_sizes;
 mod membership;
 mod open;
 mod repair;
@@ -195,7 +197,7 @@ impl Cluster {
                 "no member leads: a majority of the voters is needed to elect one".to_owned()
             }
             (Failover::Operator, _) => {
-                let named = sequencer.map_or("nobody".to_owned(), |node| node.to_string());
+                let named = sequencer.map_or("unknown".to_owned(), |node| node.to_string());
                 format!(
                     "no leader responds; the last one was {named}, and an operator must appoint another: holdfast cluster promote"
                 )

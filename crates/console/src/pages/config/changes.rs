@@ -165,7 +165,7 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
         (edits_table(view, url, can_edit))
         @if let Some(next) = &view.next { p { a href=(url.with("cursor", next.as_str())) { "More keys" } } }
         (table("steps", "History", "none", &view.steps, &[
-            ("Step", &|step: &ChangeStepRow| html! { (step.told()) }),
+            ("Step", &|step: &ChangeStepRow| html! { (step.label()) }),
             ("User", &|step| html! { @match &step.by { Some(who) => (author(who)), None => "automatic" } }),
             ("Time", &|step| time(step.at, now)),
             ("Comment", &|step| html! { (step.text) }),
@@ -184,7 +184,7 @@ fn approvals(view: &ChangeView) -> Markup {
     let names: Vec<&str> = given.filter_map(|step| Some(step.by.as_ref()?.name.as_str())).collect();
     let is_open = !matches!(view.change.stage, ChangeStage::Published | ChangeStage::Withdrawn);
     html! {
-        @if names.is_empty() { "nobody" } @else { (names.join(", ")) }
+        @if names.is_empty() { "none" } @else { (names.join(", ")) }
         @if is_open && names.len() > usize::from(view.change.approvals) {
             "; " (view.change.approvals) " of these count, because the reviewers have changed"
         }

@@ -4,7 +4,6 @@
 //! leader, the current leader, or the server to be fenced. Other servers forward the request, once.
 
 pub(crate) mod adopt;
-pub(crate) mod clocks;
 mod leadership;
 pub(crate) mod promote;
 pub(crate) mod remove;
@@ -19,12 +18,12 @@ use crate::http::{
     ApiError, Caller, Http, RawRequest, Read, Result, Versioned, layers::forwarding, missing, refused, write,
 };
 use crate::{
-    cluster::{Cluster, HttpRequest, Invitation, MemberReport},
+    cluster::{Cluster, HttpRequest, Invitation, MemberReport, clocks},
     secret::Secret,
 };
 use api::{
     ClusterActRequest, ClusterStatus, Code, Fingerprint, MemberJoinRequest, MemberJoinSecret, MemberRow,
-    Outcome, PeerRefused, Place, Problem, Ready, SnapshotDone, routes as at,
+    Outcome, PeerRefused, Problem, Ready, ServerAddress, SnapshotDone, routes as at,
 };
 use axum::{extract::State, response::Response};
 use bytes::Bytes;
@@ -59,9 +58,9 @@ fn named(cluster: &Cluster, asked: &ClusterActRequest) -> Result<NodeId> {
 pub(crate) fn reached(http: &Http) -> Vec<String> {
     let members = http.cluster.iter().flat_map(|cluster| cluster.log().status().members.into_values());
     let place = |member: Member| {
-        let place = member.api.parse::<Place>().ok()?;
+        let place = member.api.parse::<ServerAddress>().ok()?;
         let pin = place.pin.or(http.pin).filter(|_| place.url.starts_with("https://"));
-        Some(Place { pin, ..place }.to_string())
+        Some(ServerAddress { pin, ..place }.to_string())
     };
     members.filter_map(place).collect()
 }
@@ -89,8 +88,8 @@ async fn opens(cluster: &Cluster, node: NodeId, member: &Member, sealed: EventId
             body: Bytes::new(),
             by: cluster.node_id(),
         };
-        let told = cluster.forward(node, member, ask, limits::PEER_REPORT.into()).await.ok();
-        let ready = told.and_then(|told| serde_json::from_slice::<Ready>(&told.body).ok());
+        let response = cluster.forward(node, member, ask, limits::PEER_REPORT.into()).await.ok();
+        let ready = response.and_then(|response| serde_json::from_slice::<Ready>(&response.body).ok());
         let is_closed = |ready: &Ready| ready.reason.as_ref().is_some_and(|why| why.contains(SEALED));
         if ready.is_some_and(|ready| ready.applied >= sealed && !is_closed(&ready)) {
             return;
@@ -241,7 +240,7 @@ pub(crate) async fn join_token(
 ) -> Result<Versioned<MemberJoinSecret>> {
     let cluster = cluster(&http)?;
     if cluster.settings().listen.is_none() {
-        let detail = "this member does not listen for others, so nobody can join through it";
+        let detail = "this member does not listen for others, so no server can join through it";
         let hint = "stop it, and give it an address: holdfast cluster init --data-dir DIR --peer HOST:PORT";
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }

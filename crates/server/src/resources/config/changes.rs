@@ -4,7 +4,8 @@
 //! checks; so the routes are open to all users of the org.
 
 use super::{NamespaceRef, find_namespace, next_steps, rollouts, unconditional};
-use super::{change_to_api, from_api, to_api};
+use super::{change_to_api, from_api};
+use crate::config::to_api;
 use crate::http::{
     ApiError, Caller, GuardedAction, Http, Path, Query, Read, Result, Shown, Versioned, Write,
     confirmation::Reason,
@@ -280,7 +281,7 @@ fn explain_break_glass(
                 "{:?} is release {release} of {path} at once, for everything that reads it",
                 change.title
             ),
-            format!("it has {has} of the {needed} approvals that {path} asks for, and nobody is waited for"),
+            format!("it has {has} of the {needed} approvals that {path} requires, and no more are awaited"),
             "the log, the audit and an alert say that it was not reviewed, who did it, and why".to_owned(),
         ],
         touches: vec![format!(

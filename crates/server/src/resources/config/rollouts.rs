@@ -1,11 +1,11 @@
 //! Staged releases and their clients.
 
-use super::to_api::by_whom;
 use super::{
     NamespaceRef, expected_change, unconditional,
     values::{convert_edits, with_conditions},
     watch::as_client,
 };
+use crate::config::to_api::by_whom;
 use crate::{
     heartbeats::ReportError,
     http::{
@@ -148,9 +148,8 @@ fn record(http: &Http, caller: &Caller, id: NamespaceId, word: ClientWord) -> Re
 fn not_recorded(client: &ClientId, why: ReportError) -> ApiError {
     match why {
         ReportError::OfAnother => {
-            let detail = format!("somebody else speaks for the client {client}, and has done so lately");
-            let hint =
-                "give each client a name of its own, or wait until nothing was said of it for 2 minutes";
+            let detail = format!("another caller has recently reported as the client {client}");
+            let hint = "give each client a name of its own, or wait until it has had no report for 2 minutes";
             Problem::new(Code::Conflict, detail).with_hint(hint).into()
         }
         ReportError::TooManyOfOne => {

@@ -1,10 +1,10 @@
 //! Search for values in all namespaces of an org, without inherited ones.
 
-use super::to_api::row;
 use super::{
     no_cursor,
     values::{PageBuilder, ValueFilter},
 };
+use crate::config::to_api::row;
 use crate::http::{Read, Result};
 use api::{Page, SearchQuery, ValueRow, ValuesQuery};
 use domain::{State as Decided, state::Reader};
@@ -32,7 +32,7 @@ fn found(state: &Decided, org: OrgId, query: SearchQuery) -> Result<Page<ValueRo
             _ => Bound::Unbounded,
         };
         // Without staged releases.
-        let seen = state.config.seen(*id, Reader::Anybody);
+        let seen = state.config.seen(*id, Reader::Anonymous);
         for (key, _) in namespace.entries.range::<_, str>((after, Bound::Unbounded)) {
             if page.is_full() {
                 let next = looked_at.map(|(path, key)| format!("{path} {key}"));

@@ -6,7 +6,7 @@
 //! A member without a connection to the leader would be silent. So it returns what it knows, with its age, and ends
 //! the wait so that the client can try another member.
 
-use super::change_feed::{FeedEnded, Message, Position, Watch};
+use crate::config::change_feed::{FeedEnded, Message, Position, Watch};
 use crate::http::{
     ApiError, Caller, Http, Path, Query, Result,
     layers::forwarding,
@@ -313,7 +313,9 @@ fn page(reader: Reader, first: Option<Message>) -> Response {
         match page.follows().await {
             Ok(next) => Some((Ok(piece), (Some(page), next))),
             // The response is cut off, so that clients notice it is incomplete.
-            Err(FeedEnded) => Some((Err(std::io::Error::other("the news cannot be read on")), (None, None))),
+            Err(FeedEnded) => {
+                Some((Err(std::io::Error::other("further changes cannot be read")), (None, None)))
+            }
         }
     });
     let mut headers = HeaderMap::new();

@@ -23,9 +23,9 @@ pub(crate) mod devices;
 pub(crate) mod oidc;
 pub mod providers;
 
-use super::users::password::Lane;
+use super::password::Lane;
 use crate::http::{
-    ApiError, Caller, Http, RawRequest, Result, Shared, Versioned,
+    ApiError, Caller, Http, Result, Shared,
     layers::{
         audit::Attempt,
         authorization::{self, Credential, Principal},
@@ -39,9 +39,8 @@ use api::{
     routes,
 };
 use axum::{
-    extract::{Request, State},
+    extract::Request,
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, header, request::Parts},
-    response::{IntoResponse, Response},
 };
 use devices::Device;
 use domain::{
@@ -220,12 +219,12 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
         check_write(&found, headers, None)?;
     }
     let introduced = Authenticated { by: found.by, key: Some(found.key) };
-    let told = match found.by {
+    let value = match found.by {
         Credential::Session { person, proof } => format!("{person} {proof}"),
         Credential::Token(token) => token.to_string(),
     };
-    let told = HeaderValue::from_str(&told);
-    request.headers_mut().insert(FORWARDED_SESSION, told.expect("an id and a number can stand in a header"));
+    let value = HeaderValue::from_str(&value);
+    request.headers_mut().insert(FORWARDED_SESSION, value.expect("an id and a number can stand in a header"));
     // Only this server needs the secret.
     request.headers_mut().remove(header::COOKIE);
     request.extensions_mut().insert(introduced);
@@ -308,9 +307,10 @@ pub(crate) fn has_session_cookie(headers: &HeaderMap, connection: &Extensions) -
 /// origin.
 pub(crate) fn check_write(found: &ActiveSession, headers: &HeaderMap, field: Option<&str>) -> Result<()> {
     check_origin(headers)?;
-    let said = headers.get(routes::CSRF).and_then(|value| value.to_str().ok()).or(field).unwrap_or_default();
+    let presented =
+        headers.get(routes::CSRF).and_then(|value| value.to_str().ok()).or(field).unwrap_or_default();
     // Hashed first, so that the comparison time reveals nothing.
-    if Sha256::digest(said.as_bytes()) != Sha256::digest(found.csrf.as_bytes()) {
+    if Sha256::digest(presented.as_bytes()) != Sha256::digest(found.csrf.as_bytes()) {
         let detail = format!("a write of a session needs its CSRF token in {}", routes::CSRF);
         let problem = Problem::new(Code::Forbidden, detail);
         return Err(problem.with_hint("load the page again and send the form from there").into());
@@ -444,30 +444,6 @@ pub(crate) fn is_encrypted(connection: &Extensions) -> bool {
 fn cookie(secret: &str, encrypted: bool) -> HeaderValue {
     let life = if secret.is_empty() { DurationMs::from_ms(0) } else { limits::SESSION_LIFE };
     COOKIE.set(secret, life, encrypted)
-}
-
-/// `POST /v1/login`. Pages of other sites may not log a user in.
-pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Result<Response> {
-    let headers = &request.parts.headers;
-    if headers.contains_key(header::ORIGIN) || headers.contains_key(SEC_FETCH_SITE) {
-        check_origin(headers)?;
-    }
-    let asked: LoginRequest = request.json()?;
-    let NewSession { cookies, answer } = open(&http, &asked, &request.parts).await?;
-    let mut response = Versioned::new(http.core.state().head, answer).into_response();
-    for cookie in cookies {
-        response.headers_mut().append(header::SET_COOKIE, cookie);
-    }
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
-}
-
-/// `POST /v1/logout`
-pub(crate) async fn logout(State(http): State<Http>, caller: Caller, request: RawRequest) -> Response {
-    let cookie = close(&http, &caller, &request.parts);
-    let mut response = axum::http::StatusCode::NO_CONTENT.into_response();
-    response.headers_mut().insert(header::SET_COOKIE, cookie);
-    response
 }
 
 #[cfg(test)]

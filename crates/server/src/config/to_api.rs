@@ -1,6 +1,6 @@
 //! Converts configuration from the domain to the API.
 
-use crate::http;
+use crate::roles;
 use api::{
     ByWhom, NamespaceRow, NamespaceSettings, PublicationRow, PutBody, ReviewersBody, ValueBody, ValueRow,
     VersionRow,
@@ -37,13 +37,13 @@ pub(crate) fn namespace(state: &State, id: NamespaceId, found: &Namespace) -> Na
 
 fn settings(state: &State, found: &Namespace) -> NamespaceSettings {
     let own = &found.settings;
-    let told = |these: &Option<Reviewers>| these.as_ref().map(|these| reviewers(state, these));
+    let to_body = |these: &Option<Reviewers>| these.as_ref().map(|these| reviewers(state, these));
     NamespaceSettings {
         direct: own.direct,
         approvals: own.approvals,
         four_eyes: own.four_eyes,
-        reviewers: told(&own.reviewers),
-        writers: told(&found.writers),
+        reviewers: to_body(&own.reviewers),
+        writers: to_body(&found.writers),
         entries: own.entries,
         bytes: own.bytes,
     }
@@ -64,7 +64,7 @@ fn effective(state: &State, policy: &Policy) -> NamespaceSettings {
 fn reviewers(state: &State, own: &Reviewers) -> ReviewersBody {
     let people = own.people.iter().filter_map(|id| state.people.get(id)).map(|person| person.name.clone());
     ReviewersBody {
-        roles: own.roles.iter().filter_map(|role| http::permissions::to_api(*role)).collect(),
+        roles: own.roles.iter().filter_map(|role| roles::to_api(*role)).collect(),
         people: people.collect(),
     }
 }

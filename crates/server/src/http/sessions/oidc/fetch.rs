@@ -3,7 +3,7 @@
 //! A provider names the URLs of its endpoints. The configured host is allowed; others must pass the egress policy, so
 //! that a compromised provider cannot reach the internal network. Redirects, retries and proxies are not used.
 
-use crate::resources::sessions::providers::is_loopback;
+use crate::http::sessions::providers::is_loopback;
 use egress::{Client, Policy, Refused, whole};
 use reqwest::{
     Method, RequestBuilder, StatusCode, Url,
@@ -98,15 +98,15 @@ impl Fetch {
             None => FetchError(whole(&error)),
         };
         let mut answer = request.header(ACCEPT, "application/json").send().await.map_err(failed)?;
-        let mut told = Response { status: answer.status(), body: Vec::new() };
+        let mut response = Response { status: answer.status(), body: Vec::new() };
         while let Some(piece) = answer.chunk().await.map_err(failed)? {
-            if told.body.len() + piece.len() > limits::PROVIDER_ANSWER {
+            if response.body.len() + piece.len() > limits::PROVIDER_ANSWER {
                 let most = limits::PROVIDER_ANSWER;
                 return Err(FetchError(format!("{url} answers with more than {most} bytes")));
             }
-            told.body.extend_from_slice(&piece);
+            response.body.extend_from_slice(&piece);
         }
-        Ok(told)
+        Ok(response)
     }
 }
 
