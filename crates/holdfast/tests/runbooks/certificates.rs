@@ -7,6 +7,7 @@ use crate::{
 use demo::{
     Authority, Cli, Pebble, PebbleOptions, Platform, Role, Target, get_blocking, image::run, wait_for,
 };
+use rt::{Clock as _, SystemClock};
 use serde_json::Value;
 use std::{fs, path::Path, process::Command, time::Duration};
 
@@ -115,9 +116,24 @@ fn the_page_about_a_failing_certificate() {
     assert_eq!(site.fingerprint(), issued);
     page.walk("upload", &site, &[("CHAIN", "cert.pem"), ("KEY", "key.pem")]);
     site.serves(own.der());
-    site.cli("certs delete shop.example --yes").executed().expect("deleted");
+    one_that_expires_tomorrow(&site);
+    let explained = site.cli("certs delete shop.example --explain --json").json().expect("JSON");
+    let token = explained["token"].as_str().expect("a token");
+    site.cli(&format!("certs delete shop.example --confirm {token}")).executed().expect("deleted");
     site.serves(&site.pebble.root);
     assert_eq!(site.fingerprint(), issued, "it was kept");
+}
+
+fn one_that_expires_tomorrow(site: &Site) {
+    let mut params = rcgen::CertificateParams::new([HOST.to_owned()]).expect("a name");
+    let tomorrow = Duration::from_millis(SystemClock.now().as_ms() / 1000 * 1000 + 86_400_000);
+    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + tomorrow;
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let both = key.serialize_pem() + &params.self_signed(&key).expect("signed").pem();
+    fs::write(site.platform.dir().join("both.pem"), both).expect("written");
+    site.cli("certs upload --cert both.pem --key both.pem").executed().expect("one file may have both");
+    site.says("doctor", "shop.example has a certificate that expires in");
+    site.says("events", "certificate.expiring");
 }
 
 #[test]
