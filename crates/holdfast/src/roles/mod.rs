@@ -27,6 +27,7 @@ use std::path::PathBuf;
 
 /// The roles of a machine.
 #[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "there is one in a process")]
 pub enum Role {
     /// Run server, agent and edge on this machine
     Up(Box<up::UpArgs>),
