@@ -226,12 +226,17 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
     assert_eq!(chosen(&store, LogSelect { previous: true, ..select() }).await, "one\n[access] a\ntwo\n");
     let only = |stream| LogSelect { stream: Some(stream), ..select() };
     assert_eq!(chosen(&store, only(LogStream::Access)).await, "[access] a\n[access] b\n");
-    let large = "x".repeat(limits::LOG_FILE.bytes() as usize);
-    (0..5).for_each(|_| request("04.0", &large));
+    // Five files.
+    let large = "x".repeat(limits::LOG_FILE.bytes() as usize / 128);
+    (0..5 * 128).for_each(|_| request("04.0", &large));
     request("05.0", "last");
     store.archive(ID, Timestamp::ZERO).expect("archived");
     std::fs::remove_dir_all(&own.dir).expect("removed");
-    let kept = chosen(&store, select()).await.replace(&large, "large");
-    assert_eq!(kept, format!("one\ntwo\nthree\n{}[access] last\n", "[access] large\n".repeat(3)));
+    let kept = read(&store, LogsAsk { select: Some(select()), ..ask(u32::MAX) }).await;
+    let kept: Vec<&str> = kept.lines().map(|line| line.get(..13).unwrap_or(line)).collect();
+    assert_eq!(
+        kept,
+        [&["one", "two", "three"][..], &["[access] xxxx"; 3 * 128], &["[access] last"]].concat()
+    );
     assert!(followed.collect::<Vec<_>>().await.concat().ends_with(b"[access] last\n"));
 }
