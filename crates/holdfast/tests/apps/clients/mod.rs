@@ -21,6 +21,8 @@ const WRONG: &str = r#"
     { host = "a.HOST", process = "web", port = "other", mode = "http" },
     { host = "b.HOST", process = "web", port = "rpc", mode = "tls" },"#;
 
+type Step = fn(&Shop) -> Outcome;
+
 struct Shop {
     platform: Platform,
 }
@@ -29,7 +31,7 @@ struct Shop {
 fn two_apps_under_one_certificate_answer_for_themselves() {
     let dir = roomy().expect("a directory");
     let mut shop = Shop::start(dir.path()).expect("it starts");
-    let steps: [(&str, fn(&Shop) -> Outcome); 8] = [
+    let steps: [(&str, Step); 8] = [
         ("doctor", the_doctor_names_a_shared_certificate_and_a_taken_port),
         ("switch", a_host_goes_from_passthrough_to_http),
         ("curl", curl_is_answered_in_both_versions_and_redirected),
