@@ -38,7 +38,6 @@ pub mod pagination;
 mod problem;
 mod registries;
 mod requests;
-pub mod routes;
 mod secrets;
 mod sending;
 mod server_address;
@@ -101,6 +100,7 @@ pub use nodes::{
     EnrolRequest, Enrolled, JoinTokenRequest, LeaseAnswer, NodeMessage, NodeRow, NodeStreamQuery,
     ReportAnswer, ReportRequest,
 };
+pub use operation::declarations as routes;
 pub use problem::{Code, Outcome, Problem};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};
 pub use requests::{RequestState, RequestVerdict};

@@ -4,6 +4,7 @@
 //! Start reading at [`Sequencer`] (decides), go on to [`Core`] (makes it durable and visible), then
 //! `reconcile` (what happens by itself) and `http` (who may ask for what).
 
+pub mod acme;
 mod audit;
 pub mod backups;
 pub mod browser;
@@ -35,7 +36,6 @@ pub use http::{
     serve::{Transport, serve, serve_with},
     sessions::providers,
 };
-pub use resources::certificates::worker as acme;
 pub use router::router;
 pub use secret::Secret;
 pub use server::{Config, Initialised, Server, ServerError, address_of, init};

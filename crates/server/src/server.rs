@@ -1,6 +1,7 @@
 //! Starts and stops a server: the cluster member with its log, the core, the reconcilers and HTTP.
 
 use crate::{
+    acme::Acme,
     audit::Audit,
     backups::{self, Backups},
     cluster::{Cluster, OpenError, RepairProgress, Services, Settings},
@@ -8,7 +9,6 @@ use crate::{
     encryption::{Keyring, Source},
     http::{self, Listener, serve::Transport, sessions::providers},
     peer::{ApiCertificates, CaError, Identity},
-    resources::certificates::worker::Acme,
     secret::Secret,
     webhooks::{self, Webhooks},
 };

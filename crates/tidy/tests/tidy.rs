@@ -56,12 +56,10 @@ fn functions_are_short() {
 
 #[test]
 fn the_http_layer_imports_no_handlers() {
-    // The state that handlers share still has the ACME worker, which lies beside its handlers.
-    const KNOWN: &str = "resources::certificates::worker::Acme";
     let offenders: Vec<String> = rust()
         .into_iter()
         .filter(|source| source.path.starts_with("crates/server/src/http/"))
-        .filter(|source| source.text.replace(KNOWN, "").contains("resources::"))
+        .filter(|source| source.text.contains("resources::"))
         .map(|source| source.path)
         .collect();
     none(&offenders, "resources import http, not the reverse; move what both need out of resources");

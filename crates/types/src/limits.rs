@@ -3,12 +3,14 @@
 mod access_log;
 mod acme;
 mod certificates;
+mod confirmation;
 mod host;
 mod http;
 
 pub use access_log::*;
 pub use acme::*;
 pub use certificates::*;
+pub use confirmation::*;
 pub use host::*;
 pub use http::*;
 
@@ -320,20 +322,6 @@ pub const ADDRESS_CHARS: usize = 300;
 pub const ACT_CHARS: usize = 200;
 /// Instances that the explanation of an act lists one by one; the rest is counted.
 pub const ACT_ROWS: usize = 64;
-/// How long the token of an explained act lives.
-pub const CONFIRMATION_LIFE: DurationMs = DurationMs::from_secs(120);
-/// Such tokens one principal may have; one more takes the place of the oldest.
-pub const CONFIRMATIONS_PER_ACTOR: usize = 8;
-/// Such tokens one server keeps; past that the oldest of the user with the most makes room.
-pub const CONFIRMATIONS: usize = 256;
-/// The maximum size, as JSON, of the state that an explanation is bound to.
-pub const CONFIRMATION_STATE: usize = 64 << 10;
-/// The reason given for a guarded act, in characters.
-pub const REASON_CHARS: usize = 500;
-/// Acknowledgements in one confirmation.
-pub const ACKNOWLEDGEMENTS: usize = 16;
-/// One acknowledgement, in characters.
-pub const ACKNOWLEDGEMENT_CHARS: usize = 200;
 /// One segment of the journal; past that it is sealed and a new one begins.
 pub const JOURNAL_SEGMENT: u64 = 4 << 20;
 /// One text in a line of the journal; a longer one is cut, and says so.

@@ -62,11 +62,11 @@ use self::{
     sessions::{Encrypted, Peer, Sessions, oidc::Providers, providers},
 };
 use crate::{
+    acme::Acme,
     audit::{Audit, Mirrors},
     cluster::{Cluster, log_sizes::LogSizes},
     config::change_feed::ChangeFeed,
     core::Core,
-    resources::certificates::worker::Acme,
     webhooks::{self, Webhooks},
 };
 use api::Fingerprint;

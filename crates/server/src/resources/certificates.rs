@@ -1,10 +1,8 @@
 //! Certificates: list, upload, renew, delete. A private key leaves the server only for an edge whose plan names it.
 
-pub mod worker;
-
 use super::nodes::plans::check_role;
 use crate::{
-    core::Core,
+    acme::{place, seal},
     encryption::KeyError,
     http::{
         Caller, GuardedAction, Http, PathParams, Query, RawRequest, Read, Result, Shown, Versioned, Write,
@@ -191,21 +189,6 @@ pub(crate) async fn of_node(
     }
     let certificates = opened.map_err(Problem::from)?;
     Ok(Versioned::new(state.head, NodeCertificates { certificates }).into_response())
-}
-
-/// What a private key is encrypted for. No registry has a name with a space.
-fn place(fingerprint: &Digest) -> String {
-    format!("certificate {fingerprint}")
-}
-
-async fn seal(
-    core: &Core,
-    org: OrgId,
-    read: acme::Certificate,
-) -> std::result::Result<Arc<Certificate>, KeyError> {
-    let acme::Certificate { facts, pem } = read;
-    let sealed = core.encrypt_password((org, &place(&facts.fingerprint)), &pem.key).await?;
-    Ok(Arc::new(Certificate { facts, chain: pem.chain, sealed }))
 }
 
 async fn open(core: &Core, org: OrgId, stored: &Certificate) -> std::result::Result<CertifiedKey, KeyError> {

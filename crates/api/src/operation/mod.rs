@@ -3,6 +3,8 @@
 //! From a declaration come the server's route, its access rule and `docs/access.md`, forwarding in a cluster, and its
 //! entry in `docs/openapi.json`.
 
+pub mod declarations;
+
 use crate::{ActDone, ActRequest, Explained, Page, Receipt, routes::fill};
 use std::{borrow::Cow, fmt::Display, marker::PhantomData};
 use utoipa::{

@@ -2,12 +2,12 @@
 //!
 //! Every step of an order is in the log, so the next leader finishes it.
 
-use crate::core::Core;
+use crate::{core::Core, encryption::KeyError};
 pub use acme::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT};
 use acme::{Edges, HostError, Issuer, Secret, Wanted};
 use domain::{
     Actor, Command, State,
-    certificates::{CertificateCommand, CertificateEvent},
+    certificates::{Certificate, CertificateCommand, CertificateEvent},
     plan::{self, Observed, RoleStatus},
     state::NodeState,
 };
@@ -22,7 +22,7 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 use types::{
-    HostName, HostPattern, OrgId, Timestamp,
+    Digest, HostName, HostPattern, OrgId, Timestamp,
     certificate::{Cause, Ledger, Renewal},
     limits,
     plan::Challenge,
@@ -172,7 +172,22 @@ impl Leader {
     }
 }
 
-fn sealed_off(error: crate::encryption::KeyError) -> HostError {
+pub(crate) async fn seal(
+    core: &Core,
+    org: OrgId,
+    read: acme::Certificate,
+) -> std::result::Result<Arc<Certificate>, KeyError> {
+    let acme::Certificate { facts, pem } = read;
+    let sealed = core.encrypt_password((org, &place(&facts.fingerprint)), &pem.key).await?;
+    Ok(Arc::new(Certificate { facts, chain: pem.chain, sealed }))
+}
+
+/// What a private key is encrypted for. No registry has a name with a space.
+pub(crate) fn place(fingerprint: &Digest) -> String {
+    format!("certificate {fingerprint}")
+}
+
+fn sealed_off(error: KeyError) -> HostError {
     HostError(format!("{error}; see docs/runbooks/secrets-closed.md"))
 }
 
@@ -257,7 +272,7 @@ impl acme::Host for Leader {
     ) -> Result<(), HostError> {
         let (org, host, renewal) = (self.org(name)?, name.clone(), Arc::new(renewal));
         Failpoint::CertificateReceived.reached();
-        let certificate = super::seal(&self.core, org, certificate).await.map_err(sealed_off)?;
+        let certificate = seal(&self.core, org, certificate).await.map_err(sealed_off)?;
         self.record(CertificateEvent::Issued { org, host, certificate, renewal }).await
     }
 
