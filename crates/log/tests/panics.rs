@@ -1,4 +1,5 @@
 //! A writer that panics: no caller hangs, and the process is told to exit.
+#![allow(clippy::disallowed_methods, reason = "it waits for a real thread")]
 
 mod alone;
 mod hooked_disk;

@@ -176,7 +176,7 @@ pub(crate) async fn seal(
     core: &Core,
     org: OrgId,
     read: acme::Certificate,
-) -> std::result::Result<Arc<Certificate>, KeyError> {
+) -> Result<Arc<Certificate>, KeyError> {
     let acme::Certificate { facts, pem } = read;
     let sealed = core.encrypt_password((org, &place(&facts.fingerprint)), &pem.key).await?;
     Ok(Arc::new(Certificate { facts, chain: pem.chain, sealed }))

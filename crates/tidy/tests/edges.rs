@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt::Write, fs};
 
 /// For each crate, the crates of ours it may use. `agent` and `edge` never see `domain` or `log`:
 /// what they obey are plans, and they cannot reach for a policy even by mistake.
-const MAY_USE: [(&str, &[&str]); 19] = [
+const MAY_USE: [(&str, &[&str]); 20] = [
     // A stand-in for a library; no crate here calls it.
     ("base2histogram", &[]),
     ("types", &[]),
@@ -18,12 +18,13 @@ const MAY_USE: [(&str, &[&str]); 19] = [
     ("egress", &["types"]),
     // The server pins images, the agent fetches what was pinned.
     ("oci", &["types", "egress"]),
+    ("acme", &["types", "egress"]),
     ("formats", &["types", "api"]),
     ("client", &["types", "api", "formats", "rt"]),
     ("log", &["types", "rt"]),
     // Sees entries, never what is in an event.
     ("backup", &["types", "rt", "log"]),
-    ("server", &["types", "domain", "api", "formats", "rt", "egress", "oci", "log", "backup"]),
+    ("server", &["types", "domain", "api", "formats", "rt", "egress", "oci", "acme", "log", "backup"]),
     // Pages know what the API answers, and the server's sessions of browsers.
     ("console", &["types", "domain", "api", "server"]),
     ("agent", &["types", "api", "rt", "egress", "oci", "client"]),
@@ -42,7 +43,8 @@ const MAY_USE: [(&str, &[&str]); 19] = [
 ];
 
 /// Crates of ours that only tests use.
-const TESTS_MAY_USE: [(&str, &[&str]); 2] = [("holdfast", &["demo"]), ("server", &["console"])];
+const TESTS_MAY_USE: [(&str, &[&str]); 3] =
+    [("acme", &["demo"]), ("holdfast", &["demo"]), ("server", &["console"])];
 
 const GOLDEN: &str = "crates/tidy/golden/crate_edges.txt";
 

@@ -161,7 +161,7 @@ async fn an_instance_cannot_write_its_configuration() {
     host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
     host.control.wait_ready(id).await;
     let log = &host.paths().instance(id).log;
-    wait_until("it was refused", || std::fs::read_to_string(&log).unwrap_or_default().contains("refused"))
+    wait_until("it was refused", || std::fs::read_to_string(log).unwrap_or_default().contains("refused"))
         .await;
     host.control.declare(2, &[]);
     host.control.wait_collected(id).await;

@@ -41,8 +41,8 @@ async fn an_instance_is_confined() {
     host.control.wait_ready(id).await;
     let said = &host.paths().instance(id).log;
     let end = format!("{}/128", spec.address);
-    wait_until("it has said all", || std::fs::read_to_string(&said).unwrap_or_default().contains(&end)).await;
-    let said = std::fs::read_to_string(&said).expect("a log");
+    wait_until("it has said all", || std::fs::read_to_string(said).unwrap_or_default().contains(&end)).await;
+    let said = std::fs::read_to_string(said).expect("a log");
     for wanted in [
         "NoNewPrivs:\t1",
         "Seccomp:\t2",
@@ -105,7 +105,7 @@ async fn a_stop_is_graceful_and_then_certain() {
     host.control.declare(1, &with(Desired::Running));
     for id in [kind_id, deaf_id] {
         let log = &host.paths().instance(id).log;
-        wait_until("it is up", || std::fs::read_to_string(&log).unwrap_or_default().contains("up")).await;
+        wait_until("it is up", || std::fs::read_to_string(log).unwrap_or_default().contains("up")).await;
     }
     let kind_log = std::fs::File::open(&host.paths().instance(kind_id).log).expect("a log");
     let began = Instant::now();
@@ -212,7 +212,7 @@ async fn files_of_an_instance_are_inaccessible_to_other_host_users() {
     host.control.wait_ready(id).await;
     let tool = host.paths().instance(id).scratch.join("tool");
     wait_until("it has made itself a way to root", || exists(&tool) && mode(&tool) == 0o4755).await;
-    for dir in [&instances, &runtime, &host.paths().instance(id).dir] {
+    for dir in [instances, runtime, &host.paths().instance(id).dir] {
         assert_eq!(mode(dir), 0o700, "{}", dir.display());
     }
     for name in ["plan", "reports"] {

@@ -30,7 +30,7 @@ async fn logs_are_followed_and_outlive_runs_and_instances() {
     host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
     host.control.wait_ready(id).await;
     let log = &host.paths().instance(id).log;
-    let printed = |text: &str| std::fs::read_to_string(&log).unwrap_or_default().contains(text);
+    let printed = |text: &str| std::fs::read_to_string(log).unwrap_or_default().contains(text);
     wait_until("it printed", || printed("F 3\n") && printed("stderr F id: ")).await;
     host.control.asks.send_replace(Some(LogsAsk {
         ask: 1,
@@ -90,7 +90,7 @@ async fn the_newest_output_of_a_fast_writer_can_be_read_at_any_moment() {
     // The stored logs are limited in size, and full files are compressed.
     let logs = &host.paths().instance(id).logs;
     let size = || -> u64 {
-        let files = std::fs::read_dir(&logs).expect("a directory").flatten();
+        let files = std::fs::read_dir(logs).expect("a directory").flatten();
         files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     };
     wait_until("what is old was removed", || size() <= 2 * limits::LOG_FILE.bytes()).await;

@@ -45,7 +45,7 @@ async fn one_that_ended_while_no_agent_ran_is_named_and_started_again() {
     host.kill_agent().await;
     kill(host.pid(id));
     let exit = &host.paths().instance(id).exit;
-    wait_until("the monitor has written the status", || exists(&exit)).await;
+    wait_until("the monitor has written the status", || exists(exit)).await;
     host.start_agent().await;
     host.control.wait_crashed(id).await;
     eventually!("it is ready again", host.control.count(id, |change| *change == Change::Ready) == 2);

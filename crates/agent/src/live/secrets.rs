@@ -29,7 +29,7 @@ fn with_tools(host: &Host) {
 
 async fn log_with(host: &Host, id: InstanceId, wanted: &str) -> String {
     let log = &host.paths().instance(id).log;
-    let read = || std::fs::read_to_string(&log).unwrap_or_default();
+    let read = || std::fs::read_to_string(log).unwrap_or_default();
     wait_until(wanted, || read().contains(wanted)).await;
     read()
 }
@@ -108,7 +108,7 @@ async fn fm_i2_an_instance_without_its_secrets_waits_by_name_and_others_go_on() 
 
     // A damaged copy is fetched again. Until that succeeds, it is the reported reason.
     let sealed = &host.paths().sealed;
-    let copies = std::fs::read_dir(&sealed).expect("listed").flatten().map(|entry| entry.path());
+    let copies = std::fs::read_dir(sealed).expect("listed").flatten().map(|entry| entry.path());
     let copy = copies.into_iter().find(|path| !path.ends_with("key")).expect("one copy");
     std::fs::write(&copy, "not what was sealed").expect("damaged");
     host.control.secrets.lock().clear();

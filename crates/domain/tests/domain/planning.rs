@@ -317,7 +317,7 @@ fn placement_refuses_with_a_reason_per_node() {
     let env = EnvId::from_u128(1);
     let ask =
         Ask { env, process: name("web"), memory: ByteSize::from_mib(64), cpu: MilliCpu::new(1), count: 1 };
-    let none = place(&world, &[ask.clone()]).remove(0).unplaced.expect("no nodes");
+    let none = place(&world, std::slice::from_ref(&ask)).remove(0).unplaced.expect("no nodes");
     assert_eq!(none.to_string(), "no node has room: no node has joined as an agent");
     let silent = world.node("silent", &[NodeRole::Agent], ByteSize::from_mib(512));
     world.observed.nodes.remove(&silent);

@@ -31,8 +31,7 @@ struct Model {
 }
 
 fn open(disk: &SimDisk) -> Wal {
-    let wal = Wal::open(Arc::new(disk.clone()), Path::new(DIR), small()).expect("opens").0;
-    wal
+    Wal::open(Arc::new(disk.clone()), Path::new(DIR), small()).expect("opens").0
 }
 
 fn random_entry(random: &SimRandom, wal: &Wal, term: Term) -> RawEntry {

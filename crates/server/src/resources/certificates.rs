@@ -3,6 +3,7 @@
 use super::nodes::plans::check_role;
 use crate::{
     acme::{place, seal},
+    core::Core,
     encryption::KeyError,
     http::{
         Caller, GuardedAction, Http, PathParams, Query, RawRequest, Read, Result, Shown, Versioned, Write,
@@ -22,10 +23,7 @@ use domain::{
     certificates::{ACME_OFF, Age, Certificate, CertificateCommand, Stored},
     state::NodeState,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 use types::{
     Digest, HostPattern, OrgId, Timestamp,
     certificate::Cause,
