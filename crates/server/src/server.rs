@@ -443,7 +443,7 @@ pub async fn init(
     let known = Settings::load(data_dir).map_err(|error| failed(error.into()))?;
     let joined = known.as_ref().is_some_and(|known| known.joined);
     let before = log::wal::owner(&RealDisk, &data_dir.join("log"))
-        .map_err(|error| failed(log::cluster::OpenClusterError::Log(error.into()).into()))?
+        .map_err(|error| failed(log::cluster::OpenClusterError::Log(error).into()))?
         .is_some();
     // A member that was never admitted can start its own cluster.
     let settings = Settings { joined: joined && before, ..settings.clone() };

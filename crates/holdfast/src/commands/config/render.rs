@@ -130,7 +130,7 @@ fn create_marker(marker: &Path) -> io::Result<()> {
         return Ok(());
     }
     match OpenOptions::new().write(true).create_new(true).open(marker) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => File::open(files::parent(marker))?.sync_all(),
     }
 }

@@ -140,12 +140,12 @@ impl Subscription {
         let mut refusals = Refusals::default();
         let soon = self.config.wait_until(|known| {
             refusals.record(known.trouble.as_ref());
-            known.source == Source::Live || refusals.from_all(self.servers)
+            known.source == Source::Live || refusals.by_all(self.servers)
         });
         let _late = timeout(limits::CONFIG_START.into(), soon).await;
         let mut is_settled = |known: &Known| {
             refusals.record(known.trouble.as_ref());
-            known.source != Source::Nothing || (refusal(known).is_some() && refusals.from_all_reachable())
+            known.source != Source::Nothing || (refusal(known).is_some() && refusals.by_all_reachable())
         };
         if !is_settled(&self.config.known()) {
             output::note("note: no server answers, and there is no local copy yet; waiting for a server");
@@ -227,7 +227,7 @@ async fn report_refusals(config: Config, namespace: NamespacePath) {
                 refusals = Refusals::default();
             }
             refusals.record(known.trouble.as_ref());
-            refusals.from_all_reachable()
+            refusals.by_all_reachable()
         });
         let Some(known) = refused.await else { return };
         output::note(&match refusal(&known).map(|problem| problem.code) {
@@ -261,12 +261,12 @@ impl Refusals {
     }
 
     /// Whether all servers, of which there are `servers`, have refused often enough.
-    fn from_all(&self, servers: usize) -> bool {
+    fn by_all(&self, servers: usize) -> bool {
         self.counts.len() >= servers && self.counts.values().all(|count| *count >= REFUSALS)
     }
 
     /// Whether all servers that answer have refused often enough.
-    fn from_all_reachable(&self) -> bool {
+    fn by_all_reachable(&self) -> bool {
         let mut reachable = self.counts.values().filter(|count| **count > 0).peekable();
         reachable.peek().is_some() && reachable.all(|count| *count >= REFUSALS)
     }
@@ -299,7 +299,7 @@ mod tests {
         let mut refusals = Refusals::default();
         let mut hear = |trouble: &Arc<Trouble>| {
             refusals.record(Some(trouble));
-            refusals.from_all(2)
+            refusals.by_all(2)
         };
         let no = || answer("a", Some(Code::NotFound));
         for _ in 0..REFUSALS {
@@ -320,7 +320,7 @@ mod tests {
         let mut hear = |server: &str, refusal: Option<Box<Problem>>| {
             let trouble = Trouble { server: server.to_owned(), why: "no".to_owned(), refusal };
             refusals.record(Some(&Arc::new(trouble)));
-            (refusals.from_all(2), refusals.from_all_reachable())
+            (refusals.by_all(2), refusals.by_all_reachable())
         };
         let no = || Some(Box::new(Problem::new(Code::NotFound, "no")));
         assert_eq!(hear("down", None), (false, false), "no server has answered");
