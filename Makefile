@@ -68,7 +68,7 @@ upgrade-test: setup build ## upgrade running clusters from the program of commit
 sim: ## SEEDS=n rounds of each kind in the simulator (FROM=n: from that seed; KIND=disk or cluster; ONLY=n,n: these troubles of one)
 	SEEDS=$(SEEDS) $(CARGO) run --quiet -p holdfast-sim
 
-fuzz: ## SECONDS=n of each fuzz target (manifest, HTTP heads and bodies, ClientHello, log reader, events)
+fuzz: ## SECONDS=n of each fuzz target (manifest, HTTP heads and bodies, ClientHello, certificates, log reader, events)
 	scripts/fuzz.sh $(or $(SECONDS),60)
 
 contract: setup build ## hold a server against docs/openapi.json with schemathesis (SEED=n: the cases of that run)

@@ -24,8 +24,16 @@ fn parse(text: &str) -> Option<Request<()>> {
 fuzz_target!(|text: &str| {
     let Some((head, ())) = parse(text).map(Request::into_parts) else { return };
     let Ok(authority) = check(&head, text.as_bytes()) else { return };
-    assert!(head.headers.get_all(header::HOST).iter().all(|host| host.as_bytes().eq_ignore_ascii_case(authority.as_bytes())));
-    assert!(!(head.headers.contains_key(header::TRANSFER_ENCODING) && head.headers.contains_key(header::CONTENT_LENGTH)));
+    assert!(
+        head.headers
+            .get_all(header::HOST)
+            .iter()
+            .all(|host| host.as_bytes().eq_ignore_ascii_case(authority.as_bytes()))
+    );
+    assert!(
+        !(head.headers.contains_key(header::TRANSFER_ENCODING)
+            && head.headers.contains_key(header::CONTENT_LENGTH))
+    );
     if split_authority(authority).is_ok() {
         assert!(authority.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte)));
     }
