@@ -126,7 +126,7 @@ impl Drop for Cluster {
     }
 }
 
-/// The log of the member that leads, together with the cluster it incarnations in.
+/// The log of the member that leads, together with the cluster it lives in.
 struct Led {
     log: ClusterLog,
     _cluster: Cluster,
@@ -156,7 +156,10 @@ impl Log for Led {
 /// Where an operator decides, so that on a busy machine the lead stays where it is.
 fn led(count: u128) -> Arc<dyn Log> {
     let cluster = Cluster::of(count, Failover::Operator);
-    Arc::new(Led { log: cluster.board.leader(), _cluster: cluster })
+    let log = cluster.board.leader();
+    // A leader refuses writes until a majority of its new voters has answered a heartbeat.
+    soon("the leader's lease", || cluster.runtime.block_on(log.linearizable()).ok());
+    Arc::new(Led { log, _cluster: cluster })
 }
 
 #[test]
@@ -206,7 +209,7 @@ fn what_was_acknowledged_outlives_its_leader() {
         let leader = cluster.board.leader();
         for _ in 0..20 {
             let head = leader.head().event;
-            leader.append(head, event(&format!("{written}"))).wait().expect("a majority incarnations");
+            leader.append(head, event(&format!("{written}"))).wait().expect("a majority lives");
             written += 1;
         }
         let gone = leader.node();
