@@ -83,7 +83,8 @@ impl Site {
 #[test]
 fn the_page_about_a_failing_certificate() {
     let (mut site, mut page) = (Site::new(), Page::read("certificate-failing"));
-    site.serve(&[]);
+    // The default CA, which is not asked for a name under `.example`.
+    site.serve(&["--acme-directory".into(), server::acme::LETS_ENCRYPT.into()]);
     site.platform.start_edge().expect("an edge");
     site.declare();
     for line in ["certs", "routes", "status", "apply --yes --no-wait", "doctor"] {
