@@ -37,6 +37,7 @@ struct Cluster {
     board: Arc<Board>,
     dir: tempfile::TempDir,
     failover: Failover,
+    election: (Duration, Duration),
     runtime: tokio::runtime::Runtime,
     /// Disks that may run full; the real one otherwise.
     disks: BTreeMap<NodeId, SimDisk>,
@@ -49,10 +50,19 @@ impl Cluster {
     }
 
     fn on(count: u128, failover: Failover, disks: BTreeMap<NodeId, SimDisk>) -> Self {
+        Self::timed(count, failover, disks, ELECTION)
+    }
+
+    fn timed(
+        count: u128,
+        failover: Failover,
+        disks: BTreeMap<NodeId, SimDisk>,
+        election: (Duration, Duration),
+    ) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let board = Arc::default();
-        let cluster = Self { board, dir, failover, runtime: runtime.expect("a runtime"), disks };
+        let cluster = Self { board, dir, failover, election, runtime: runtime.expect("a runtime"), disks };
         Wal::create(&cluster.disk(id(1)), &cluster.path(id(1)), NAME, id(1)).expect("made");
         cluster.start(id(1));
         cluster.board.leader();
@@ -90,7 +100,7 @@ impl Cluster {
         let transport = Arc::new(Line { board: Arc::clone(&self.board), from: node });
         let options = Options {
             failover: self.failover,
-            election: ELECTION,
+            election: self.election,
             heartbeat: HEARTBEAT,
             ..Options::default()
         };
@@ -153,13 +163,12 @@ impl Log for Led {
     }
 }
 
-/// Where an operator decides, so that on a busy machine the lead stays where it is.
+/// Where an operator decides, so that on a busy machine the lead stays where it is. With a long lease: the largest
+/// batch can take seconds there, and a leader refuses writes when the last answer of a majority is older than that.
 fn led(count: u128) -> Arc<dyn Log> {
-    let cluster = Cluster::of(count, Failover::Operator);
-    let log = cluster.board.leader();
-    // A leader refuses writes until a majority of its new voters has answered a heartbeat.
-    soon("the leader's lease", || cluster.runtime.block_on(log.linearizable()).ok());
-    Arc::new(Led { log, _cluster: cluster })
+    let election = (10 * ELECTION.0, 10 * ELECTION.1);
+    let cluster = Cluster::timed(count, Failover::Operator, BTreeMap::new(), election);
+    Arc::new(Led { log: cluster.board.leader(), _cluster: cluster })
 }
 
 #[test]
