@@ -230,7 +230,7 @@ impl Wal {
         saved
     }
 
-    /// Saves the entries after `last` before they are truncated; see [`super::truncated()`].
+    /// Saves the entries after `last` before they are truncated; see [`super::truncated`].
     pub(super) fn save_truncated(&mut self, last: Index) -> Result<(), GroupError> {
         if self.stopped || last >= self.tail().index {
             return Ok(());

@@ -394,7 +394,7 @@ pub fn scan(
     Ok(())
 }
 
-/// As [`scan`], for a file of [truncated entries](super::truncated()).
+/// As [`scan`], for a file of [truncated entries](super::truncated).
 pub fn scan_truncated(
     disk: &dyn Disk,
     path: &Path,

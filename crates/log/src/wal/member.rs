@@ -247,7 +247,7 @@ impl MemberLog {
         self.durable.clone()
     }
 
-    /// Appends entries after [`Self::newest`]. They are readable at once, and durable when `done` is called.
+    /// Appends entries after the newest one. They are readable at once, and durable when `done` is called.
     ///
     /// # Errors
     /// An entry is not in the form of its kind; nothing was handed over, and `done` is not called.

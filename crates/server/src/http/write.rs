@@ -141,7 +141,7 @@ async fn execute(http: &Http, submission: &Submission, prepared: Prepared) -> Re
     Ok(submission.receipt(http, executed, secret).await)
 }
 
-/// The same as [`write`] for a handler that extracts its parameters itself.
+/// The same as [`write()`] for a handler that extracts its parameters itself.
 pub(crate) async fn once<C: Into<Prepared>>(
     http: &Http,
     caller: &Caller,
