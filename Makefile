@@ -15,7 +15,7 @@ export CARGO_TARGET_$(shell echo '$(HOST)' | tr a-z- A-Z_)_RUNNER := $(ROOT)
 endif
 NEXTEST := $(shell command -v cargo-nextest >/dev/null 2>&1 && echo yes)
 # Without nextest the plain runner is used: two threads, because container tests share the machine.
-TESTS = $(if $(NEXTEST),$(CARGO) nextest run,RUST_TEST_THREADS=2 $(CARGO) test)
+TESTS = RUSTC_WRAPPER="$(CURDIR)/scripts/rustc-for-tests.sh" $(if $(NEXTEST),$(CARGO) nextest run,RUST_TEST_THREADS=2 $(CARGO) test)
 APP := target/static/$(HOST)/debug/demo-app
 
 .PHONY: help setup app build package package-test demo test verify fix bench upgrade-test sim fuzz contract e2e
