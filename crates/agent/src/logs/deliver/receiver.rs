@@ -98,11 +98,11 @@ impl Sender {
         let port = to.url.port().unwrap_or(if to.kind == Kind::Syslog { 514 } else { 6514 });
         let stream = TcpStream::connect((name, port)).await.map_err(|error| temporary(&error))?;
         if to.kind == Kind::Syslog {
-            return syslog::send(stream, host, entries).await;
+            return syslog::send(stream, |stream| stream, host, entries).await;
         }
         let server = ServerName::try_from(name.to_owned()).map_err(|error| temporary(&error))?;
         let tls = to.tls().map_err(SendError::Temporary)?.connect(server, stream).await;
-        syslog::send(tls.map_err(|error| temporary(&error))?, host, entries).await
+        syslog::send(tls.map_err(|error| temporary(&error))?, |tls| tls.get_ref().0, host, entries).await
     }
 }
 

@@ -2,21 +2,28 @@
 //!
 //! Syslog has no acknowledgements. So each batch gets its own connection, whose sending side is closed after the last
 //! message: the receiver closes its side after it has read everything, or resets the connection if it fails before.
+//! A receiver that closes before the batch arrives resets the connection only afterwards, so its end is awaited too.
 
 use super::{Entry, SendError};
 use api::LogStream;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    net::TcpStream,
+};
 use types::Timestamp;
 
 /// The id of the structured data, with the number for examples of RFC 5612.
 const DATA: &str = "holdfast@32473";
 /// How long to wait until the receiver closes its side. After that the batch is considered delivered.
 const CLOSE: Duration = Duration::from_secs(10);
+/// How often to check whether the receiver has acknowledged the end of the connection.
+const POLL: Duration = Duration::from_millis(5);
 
-/// Sends a batch and waits until the receiver has read it.
-pub(super) async fn send(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+/// Sends a batch and waits until the receiver has read it. `socket` gives the connection that carries `stream`.
+pub(super) async fn send<S: AsyncRead + AsyncWrite + Unpin>(
+    mut stream: S,
+    socket: fn(&S) -> &TcpStream,
     host: &str,
     entries: &[Entry],
 ) -> Result<u64, SendError> {
@@ -30,7 +37,11 @@ pub(super) async fn send(
     let mut rest = [0; 512];
     let closed = async {
         while stream.read(&mut rest).await? > 0 {}
-        Ok(0)
+        // A socket has no peer once all its data is acknowledged, or after a reset.
+        while socket(&stream).peer_addr().is_ok() {
+            tokio::time::sleep(POLL).await;
+        }
+        socket(&stream).take_error()?.map_or(Ok(0), Err)
     };
     tokio::time::timeout(CLOSE, closed).await.unwrap_or(Ok(0)).map_err(temporary)
 }

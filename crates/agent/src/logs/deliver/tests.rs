@@ -128,6 +128,24 @@ async fn fm_m3_no_line_is_lost_while_rsyslog_and_the_agent_restart() {
     task.abort();
 }
 
+/// As rsyslog does when it stops just after it has accepted a connection.
+#[tokio::test]
+async fn a_receiver_that_closes_before_the_batch_arrives_has_not_accepted_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (store, own) = store(dir.path());
+    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
+    Monitor::begin(own).line("one line");
+    let batch = Collector::new(store, Offsets::default()).batch();
+    assert_eq!(batch.entries.len(), 1);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let stream = tokio::net::TcpStream::connect(address).await.expect("it listens");
+    drop(listener.accept().await.expect("a connection"));
+    stream.readable().await.expect("its end");
+    let sent = syslog::send(stream, |stream| stream, "host", &batch.entries).await;
+    assert!(matches!(sent, Err(SendError::Temporary(_))), "{sent:?}");
+}
+
 /// One HTTP request: its head and its body. Debian has no collector for OTLP.
 async fn request(stream: &mut tokio::net::TcpStream) -> (String, Vec<u8>) {
     let mut text = Vec::new();
