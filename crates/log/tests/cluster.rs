@@ -738,6 +738,23 @@ fn fm_cfg10_a_leader_whose_disk_hangs_learns_that_another_leads() {
     assert!(old.unfit().is_none());
 }
 
+/// If both others had an entry that it lost in a crash, it could not be elected again, and no other member may stand.
+#[test]
+fn a_primary_sends_only_durable_entries_until_its_disk_hangs() {
+    let disks: BTreeMap<NodeId, SimDisk> = (1..=3).map(|number| (id(number), SimDisk::new(7))).collect();
+    let cluster = Cluster::on(3, Failover::Operator, disks);
+    let primary = cluster.board.leader();
+    primary.append(EventId::ZERO, event("before")).wait().expect("written");
+    cluster.board.level(&primary);
+    let (before, standby) = (primary.position().last, cluster.board.member(id(2)));
+    let hangs = cluster.disks[&primary.node()].hang();
+    let write = primary.append(EventId::new(1), event("under way"));
+    soon("a standby to have the entry", || (standby.position().last > before).then_some(()));
+    assert!(primary.unfit().has(Unfit::DISK), "it was sent before it was durable");
+    drop(hangs);
+    write.wait().expect("written when the disk answers");
+}
+
 #[test]
 fn members_are_taken_out_once_and_never_the_last_voter() {
     let cluster = Cluster::of(3, Failover::Automatic);

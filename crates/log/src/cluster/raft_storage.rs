@@ -1,6 +1,7 @@
 //! Implements openraft's log storage and state machine on top of [`MemberLog`].
 //!
 //! - An appended entry is readable at once, but counts only when it is durable: [`MemberLog::append`].
+//! - A leader sends entries while it writes them, except with [`RaftStorage::durable_first`].
 //! - A vote is durable before it is answered. openraft blocks while it saves a vote, and a leader with a
 //!   hanging disk would never learn of a new leader. So only a candidate's own vote blocks here. For other
 //!   votes the answer waits, see [`MemberLog::promised`]. Whether a vote had won is not stored, so a
@@ -29,6 +30,7 @@ use std::{
     io,
     ops::{Bound, RangeBounds, RangeInclusive},
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 use tokio::sync::oneshot;
 use types::{Index, NodeId, Term};
@@ -38,6 +40,8 @@ const SEND_BYTES: usize = 2 << 20;
 /// The commit index is written to disk after this many entries, so that a long catch-up resumes after a
 /// restart.
 const NOTE_EVERY: u64 = 4096;
+/// How often entries that wait for the disk check whether it hangs.
+const DISK_CHECK: Duration = Duration::from_millis(50);
 
 /// openraft's log storage over a member's log.
 #[derive(Clone, Debug)]
@@ -45,6 +49,9 @@ pub struct RaftStorage {
     log: Arc<MemberLog>,
     /// The last vote, including whether it has won, which is not stored on disk.
     vote: Arc<Mutex<Option<VoteOf<TypeConfig>>>>,
+    /// Whether a leader sends only entries that are durable here. Otherwise it can come back from a crash with a
+    /// shorter log than all others, and lose every election. That matters if only this member may stand.
+    pub(super) durable_first: bool,
 }
 
 fn broken(error: impl std::fmt::Display) -> io::Error {
@@ -66,7 +73,7 @@ impl RaftStorage {
         let vote = log.vote();
         let leader_id = |node| Candidate { term: vote.term.get(), node };
         let vote = vote.voted_for.map(|node| openraft::Vote { leader_id: leader_id(node), committed: false });
-        Self { log, vote: Arc::new(Mutex::new(vote)) }
+        Self { log, vote: Arc::new(Mutex::new(vote)), durable_first: false }
     }
 
     /// Marks the own vote of the last term as won, if this node wrote entries in it. A deliberate
@@ -84,6 +91,17 @@ impl RaftStorage {
 
     fn vote(&self) -> MutexGuard<'_, Option<VoteOf<TypeConfig>>> {
         self.vote.lock().expect("no thread panics while it holds this")
+    }
+
+    /// Waits until an entry is durable or leadership changes. A disk that hangs or is full ends the wait too: a
+    /// handover needs the entry at its target.
+    async fn wait_until_durable(&self, index: Index) {
+        let (mut durable, vote) = (self.log.durable(), self.log.vote());
+        while self.log.vote() == vote && !self.log.hangs() && !self.log.is_short_of_space() {
+            if tokio::time::timeout(DISK_CHECK, durable.wait_for(|at| *at >= index)).await.is_ok() {
+                return;
+            }
+        }
     }
 
     async fn entries(&self, from: Index, until: Index, bytes: usize) -> Result<Vec<LogEntry>, io::Error> {
@@ -162,8 +180,13 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
         pieces.try_flatten()
     }
 
+    /// The entries for another member.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        self.entries(from_raft_index(start), from_raft_index(end), SEND_BYTES).await
+        let entries = self.entries(from_raft_index(start), from_raft_index(end), SEND_BYTES).await?;
+        if let Some(last) = entries.last().filter(|_| self.durable_first) {
+            self.wait_until_durable(from_raft_index(last.id.index)).await;
+        }
+        Ok(entries)
     }
 
     /// The last entry of each leader. The documentation of openraft 0.10.0-alpha.37 says the first,
