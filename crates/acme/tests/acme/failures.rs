@@ -128,7 +128,10 @@ async fn a_name_that_cannot_be_validated_stays_within_the_limit_however_often_it
     }
     assert_eq!(stage.front.state().failed_validations.len(), 4);
     stage.pass("7d").await;
-    stage.failed("shop.example", Cause::Validation, &["urn:ietf:params:acme:error:connection"]);
+    // The tries alternate between both challenges, at random intervals: either may be the last.
+    let message = stage.failed("shop.example", Cause::Validation, &[&format!(":{closed}")]);
+    let problem = if message.contains("TLS-ALPN-01") { "unauthorized" } else { "connection" };
+    assert!(message.contains(&format!("urn:ietf:params:acme:error:{problem}")), "{message}");
     let front = stage.front.state();
     assert!(front.broken.is_empty() && front.failed_validations.len() < 25, "{:?}", front.broken);
 }
