@@ -7,6 +7,8 @@
 //!
 //! The same writes go to three members of each, on three machines made of network namespaces, where the leader
 //! is. The disk is one: each of its syncs is waited for by all three.
+//!
+//! With `HOLDFAST_BEFORE=PROGRAM`, the peer is one server of that earlier Holdfast instead of etcd.
 
 #[allow(dead_code, reason = "shared with the tests, which use all of it")]
 #[path = "../tests/cluster/net.rs"]
@@ -65,23 +67,33 @@ fn main() {
     // Not in memory: both write to the disk that holds the build.
     let below = std::env::current_dir().expect("a directory");
     let dir = tempfile::Builder::new().prefix("bench-values-").tempdir_in(below).expect("a directory");
-    let (holdfast, own) = start_holdfast(dir.path());
-    let (etcd, theirs) = start_etcd(dir.path());
+    let (holdfast, own) = start_holdfast(env!("CARGO_BIN_EXE_holdfast"), dir.path());
+    let before = std::env::var("HOLDFAST_BEFORE").ok();
+    let (name, (peer, theirs), [put, get]) = match &before {
+        None => ("etcd", start_etcd(dir.path()), ["etcd-put.lua", "etcd-get.lua"]),
+        Some(program) => {
+            let dir = dir.path().join("before");
+            fs::create_dir(&dir).expect("a directory");
+            ("before", start_holdfast(program, &dir), ["before/put.lua", "before/get.lua"])
+        }
+    };
     let mut rows = serde_json::Map::new();
     for connections in CONNECTIONS {
-        let pair = in_turns([(&own, "put.lua"), (&theirs, "etcd-put.lua")], dir.path(), connections);
-        rows.insert(format!("write_{connections}_connections"), told(pair));
+        let pair = in_turns([(&own, "put.lua"), (&theirs, put)], dir.path(), connections);
+        rows.insert(format!("write_{connections}_connections"), compared(pair, name));
     }
     for connections in [1, 64] {
-        let pair = in_turns([(&own, "get.lua"), (&theirs, "etcd-get.lua")], dir.path(), connections);
-        rows.insert(format!("read_{connections}_connections"), told(pair));
+        let pair = in_turns([(&own, "get.lua"), (&theirs, get)], dir.path(), connections);
+        rows.insert(format!("read_{connections}_connections"), compared(pair, name));
     }
     holdfast.terminate(Duration::from_secs(20)).expect("the server ends");
-    etcd.terminate(Duration::from_secs(20)).expect("etcd ends");
-    let name = format!("write_{CLUSTER_CONNECTIONS}_connections_three_members");
-    rows.insert(name, told(three_members(dir.path())));
+    peer.terminate(Duration::from_secs(20)).expect("its peer ends");
+    if before.is_none() {
+        let row = format!("write_{CLUSTER_CONNECTIONS}_connections_three_members");
+        rows.insert(row, compared(three_members(dir.path()), name));
+    }
     let report = serde_json::json!({
-        "what": "one value written durably, and read, through HTTP; Holdfast beside etcd",
+        "what": "one value written durably, and read, through HTTP",
         "runs": RUNS,
         "seconds_each": SECONDS,
         "figures": rows,
@@ -94,13 +106,13 @@ fn main() {
     fs::write(dir.join("values.json"), text + "\n").expect("figures are written");
 }
 
-fn told([own, theirs]: [Found; 2]) -> serde_json::Value {
+fn compared([own, theirs]: [Found; 2], peer: &str) -> serde_json::Value {
     serde_json::json!({
         "holdfast_per_second": own.per_second.round(),
-        "etcd_per_second": theirs.per_second.round(),
+        format!("{peer}_per_second"): theirs.per_second.round(),
         "ratio": (own.per_second / theirs.per_second * 100.0).round() / 100.0,
         "holdfast_p99_ms": own.p99_ms,
-        "etcd_p99_ms": theirs.p99_ms,
+        format!("{peer}_p99_ms"): theirs.p99_ms,
     })
 }
 
@@ -152,10 +164,10 @@ fn milliseconds(text: &str) -> f64 {
     number.parse::<f64>().expect("a number") * factor
 }
 
-fn start_holdfast(dir: &Path) -> (Process, Served) {
+fn start_holdfast(program: &str, dir: &Path) -> (Process, Served) {
     let [port] = free_ports().expect("ports");
     let (address, context) = (format!("127.0.0.1:{port}"), dir.join("context.toml"));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
         command.env_remove(name);
     }

@@ -6,6 +6,7 @@
 //! machine, so each figure has the work of its readers in it: they only look for the value in the bytes that come.
 //!
 //! Needs `etcd` (`make setup`), and to be allowed a file for each watcher. Writes `watch.json`.
+//! With `HOLDFAST_BEFORE=PROGRAM`, the peer is that earlier Holdfast instead of etcd.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use demo::{Process, free_ports, wait_for};
@@ -81,10 +82,10 @@ fn value(number: usize) -> String {
 }
 
 impl Side {
-    fn holdfast() -> Self {
+    fn holdfast(path: &str) -> Self {
         let (dir, [api, peer]) = (dir(), free_ports().expect("ports"));
         let program = |arguments: &[&str]| {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+            let mut command = Command::new(path);
             for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
                 command.env_remove(name);
             }
@@ -336,7 +337,12 @@ fn main() {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let mut rows = Vec::new();
     for watchers in SIZES {
-        let own = measure(&runtime, Side::holdfast(), watchers);
+        let own = measure(&runtime, Side::holdfast(env!("CARGO_BIN_EXE_holdfast")), watchers);
+        if let Ok(program) = std::env::var("HOLDFAST_BEFORE") {
+            let before = measure(&runtime, Side::holdfast(&program), watchers);
+            rows.push(json!({ "watchers": watchers, "holdfast": own.shown(), "before": before.shown() }));
+            continue;
+        }
         let etcd = measure(&runtime, Side::etcd(Speaks::Grpc), watchers);
         let gateway = measure(&runtime, Side::etcd(Speaks::Json), watchers);
         let ratio = |peer: &Figures| (own.p99 / peer.p99 * 100.0).round() / 100.0;

@@ -24,37 +24,40 @@ struct Case {
     /// Whether nginx is measured too.
     is_http: bool,
     /// The program and its options.
-    load: &'static str,
+    load: &'static [&'static str],
     url: fn(&Proxy) -> String,
 }
+
+/// Without the space, `wrk` ignores the header.
+const CONNECTION_EACH: &[&str] = &["wrk", "-H", "Connection: close"];
 
 const CASES: [Case; 6] = [
     Case {
         name: "connections by server name",
         is_http: false,
-        load: "wrk -H Connection:close",
+        load: CONNECTION_EACH,
         url: |proxy| format!("https://{HOST}:{}/", proxy.by_name),
     },
     Case {
         name: "tcp connections",
         is_http: false,
-        load: "wrk -H Connection:close",
+        load: CONNECTION_EACH,
         url: |proxy| format!("http://{HOST}:{}/", proxy.tcp),
     },
     Case {
         name: "kept-alive requests through tcp",
         is_http: false,
-        load: "wrk",
+        load: &["wrk"],
         url: |proxy| format!("http://{HOST}:{}/", proxy.tcp),
     },
     Case {
         name: "megabytes through tcp",
         is_http: false,
-        load: "wrk",
+        load: &["wrk"],
         url: |proxy| format!("http://{HOST}:{}/megabyte", proxy.tcp),
     },
-    Case { name: "http/1.1 requests", is_http: true, load: "h2load --h1", url: https },
-    Case { name: "http/2 requests", is_http: true, load: "h2load -m4", url: https },
+    Case { name: "http/1.1 requests", is_http: true, load: &["h2load", "--h1"], url: https },
+    Case { name: "http/2 requests", is_http: true, load: &["h2load", "-m4"], url: https },
 ];
 
 fn https(proxy: &Proxy) -> String {
@@ -62,11 +65,10 @@ fn https(proxy: &Proxy) -> String {
 }
 
 /// Runs a load and returns the number of its requests, all of which must have succeeded.
-fn run(load: &str, url: &str) -> f64 {
-    let mut words = load.split(' ');
-    let program = words.next().expect("a program");
+fn run(load: &[&str], url: &str) -> f64 {
+    let (program, options) = (load[0], &load[1..]);
     let mut command = pinned(program, false);
-    command.args(words).arg(format!("-c{CONNECTIONS}")).arg("-t1");
+    command.args(options).arg(format!("-c{CONNECTIONS}")).arg("-t1");
     match program {
         "wrk" => command.args(["-d", SECONDS]),
         _ => command.args(["-D", SECONDS, "--connect-to"]).arg(format!("127.0.0.1:{}", port_of(url))),
@@ -78,8 +80,15 @@ fn run(load: &str, url: &str) -> f64 {
     };
     let failed = ["Non-2xx", "Socket errors"].iter().any(|word| text.contains(word))
         || [" failed", " 4xx", " 5xx"].iter().any(|word| before(word).is_some_and(|count| count > 0.0));
-    assert!(!failed, "{load} {url}: {text}");
+    assert!(!failed, "{load:?} {url}: {text}");
     before(" requests in").or_else(|| before(" succeeded")).filter(|count| *count > 0.0).expect(&text)
+}
+
+/// The TCP connections that this machine has opened so far (`tcpActiveOpens` of RFC 4022).
+fn connections_opened() -> f64 {
+    let text = fs::read_to_string("/proc/net/snmp").expect("Linux");
+    let values = text.lines().filter(|line| line.starts_with("Tcp: ")).nth(1);
+    values.and_then(|line| line.split(' ').nth(5)?.parse().ok()).expect("a counter")
 }
 
 fn port_of(url: &str) -> &str {
@@ -127,7 +136,8 @@ fn compared(proxies: &[Proxy], unit: &str, figures: impl IntoIterator<Item = f64
 fn p99(dir: &Path, url: &str, rate: f64) -> f64 {
     let log = dir.join("latencies");
     fs::write(&log, "").expect("a file");
-    run(&format!("h2load --h1 --rps {} --log-file {}", rate / CONNECTIONS as f64, log.display()), url);
+    let rate = (rate / CONNECTIONS as f64).to_string();
+    run(&["h2load", "--h1", "--rps", &rate, "--log-file", &log.display().to_string()], url);
     let text = fs::read_to_string(&log).expect("h2load's log");
     // The first requests of the connections come all at once.
     let times = text
@@ -173,8 +183,10 @@ fn main() {
     for case in &CASES {
         let proxies = &all[..if case.is_http { 3 } else { 2 }];
         let figures = in_turns(proxies, |proxy| {
-            let before = proxy.cpu_micros();
+            let (before, opened) = (proxy.cpu_micros(), connections_opened());
             let requests = run(case.load, &(case.url)(proxy));
+            let are_new = connections_opened() - opened >= requests;
+            assert!(are_new || case.load != CONNECTION_EACH, "{}: connections were kept alive", case.name);
             [(proxy.cpu_micros() - before) / requests, requests / SECONDS.parse::<f64>().expect("a number")]
         });
         let mut row = compared(proxies, "CPU µs", figures.iter().map(|[cpu, _]| *cpu));
@@ -183,7 +195,7 @@ fn main() {
             rates
                 .map(|(proxy, [_, rate])| (format!("{} per second", proxy.kind.name()), json!(rate.round()))),
         );
-        if case.load.ends_with("--h1") {
+        if case.load.contains(&"--h1") {
             full_load = figures[1][1];
         }
         println!("{}: {}", case.name, json!(row));
