@@ -170,9 +170,12 @@ impl<H: Host> Shared<H> {
             Some(Validation::Dns) | None => {}
         }
         // The try may have stored a certificate, and failed after that.
-        if self.unchanged(wanted).is_some() {
-            self.host.store_renewal(name, renewal).await?;
+        let Some(stored) = self.unchanged(wanted) else { return Ok(()) };
+        // A user has asked for a try during this one, perhaps after removing the cause of its failure.
+        if stored.renewal.requested && stored.renewal != wanted.renewal {
+            renewal.request();
         }
+        self.host.store_renewal(name, renewal).await?;
         Ok(())
     }
 

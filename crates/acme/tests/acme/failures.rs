@@ -135,3 +135,13 @@ async fn a_name_that_cannot_be_validated_stays_within_the_limit_however_often_it
     let front = stage.front.state();
     assert!(front.broken.is_empty() && front.failed_validations.len() < 25, "{:?}", front.broken);
 }
+
+#[tokio::test]
+async fn a_request_during_a_try_that_fails_brings_another_try() {
+    let [closed] = free_ports().expect("a port");
+    let mut stage = Stage::with(|pebble| (pebble.http_port, pebble.tls_port) = (closed, closed)).await;
+    stage.world.state().requests_meanwhile = true;
+    stage.want("shop.example");
+    stage.pass("1s").await;
+    assert_eq!(stage.front.state().failed_validations.len(), 2);
+}

@@ -53,6 +53,8 @@ pub struct State {
     pub answered: (usize, usize),
     /// The issuer is killed at this many steps from now. A write has two: before and after it is durable.
     pub kill_in: Option<usize>,
+    /// A user asks for a new try while the next challenge is offered.
+    pub requests_meanwhile: bool,
     ledger: Ledger,
     horizon: Timestamp,
     busy: usize,
@@ -159,6 +161,9 @@ impl Host for World {
     }
 
     async fn offer(&self, challenge: Challenge) -> Result<(), HostError> {
+        if std::mem::take(&mut self.state().requests_meanwhile) {
+            self.state().names.values_mut().for_each(|wanted| wanted.renewal.request());
+        }
         self.write(|state| drop(state.challenges.insert(challenge.host, challenge.key_authorization))).await
     }
 
