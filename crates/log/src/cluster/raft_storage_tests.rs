@@ -192,7 +192,8 @@ where
     runtime.block_on(async {
         let (_dir, storage, machine) = Build.build().await.expect("built");
         let test: Pin<Box<dyn Future<Output = _>>> = Box::pin(test(storage, machine));
-        let timeout = std::time::Duration::from_secs(3);
+        // Only against a hang: some of these tests take a second on an idle machine, and all use a real disk.
+        let timeout = std::time::Duration::from_secs(30);
         tokio::time::timeout(timeout, test).await.expect("it ends").expect("the suite's own words");
     });
 }
