@@ -5,13 +5,15 @@ use crate::{
     page::{Machine, Page},
 };
 use demo::{
-    Authority, Cli, Pebble, PebbleOptions, Platform, Role, Target, get_blocking, image::run, wait_for,
+    Authority, Cli, Pebble, PebbleOptions, Platform, Process, Role, Target, free_ports, get_blocking,
+    image::run, wait_for,
 };
 use rt::{Clock as _, SystemClock};
 use serde_json::Value;
 use std::{fs, path::Path, process::Command, time::Duration};
 
 const HOST: &str = "shop.example";
+const PROGRAM: &str = env!("CARGO_BIN_EXE_holdfast");
 
 struct Site {
     platform: Platform,
@@ -31,8 +33,7 @@ impl Site {
     /// No role runs yet.
     fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-rb-").tempdir().expect("a directory");
-        let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
-        let platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
+        let platform = Platform::new(Path::new(PROGRAM), &dir.path().join("run")).expect("a platform");
         let options = PebbleOptions::new(platform.http_port(), platform.tls_port());
         let pebble = Pebble::start(dir.path(), &options).expect("pebble");
         for arguments in [["init", "--layout", "image"], ["new", "--image", "image:v1"]] {
@@ -73,6 +74,72 @@ impl Site {
         let target = Target::tls(self.platform.tls_port(), HOST, root).expect("a client");
         let answer = wait_for("HTTPS", SOON, || get_blocking(&target, "/", Duration::from_secs(3)).ok());
         assert_eq!(answer.unwrap_or_else(|error| panic!("{error}: {:?}", self.cli("certs"))).status, 503);
+    }
+
+    /// Runs a command without a server to its end, and returns its output.
+    fn output(&self, line: &str) -> String {
+        let output = self.platform.program(PROGRAM).args(line.split(' ')).output().expect("it runs");
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    }
+
+    fn start(&self, name: &str, line: &str) -> Process {
+        let mut command = self.platform.program(PROGRAM);
+        command
+            .args(line.split(' '))
+            .args(["--data-dir", name])
+            .env("HOLDFAST_KILL_AT", format!("{name}.kill"));
+        Process::start(self.platform.dir(), name, &mut command).expect("it starts")
+    }
+
+    /// Makes the platform's server the third of a cluster. Returns the other two; the first leads.
+    fn serve_in_a_cluster(&mut self) -> [Process; 2] {
+        let [api_one, api_two, peer_one, peer_two, peer_three] =
+            free_ports().expect("ports").map(|port| format!("127.0.0.1:{port}"));
+        let (dir, flags) = (self.platform.dir(), self.pebble.flags().join(" "));
+        let made = self.output(&format!(
+            "cluster init --data-dir one --name one --peer {peer_one} --api http://{api_one}"
+        ));
+        let token = made.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token");
+        fs::write(self.platform.context(), format!("token = '{token}'")).expect("a context");
+        let mut one = self.start("one", &format!("server --listen {api_one} {flags}"));
+        let is_ready =
+            || demo::get_plain(&api_one, "/health/ready", SOON).ok().filter(|answer| answer.status == 200);
+        one.wait_until("a leader", SOON, is_ready).expect("it leads");
+        let join = |name: &str, data: &Path, peer: &str, api: &str| {
+            let secret = self.output(&format!("cluster join-token --server http://{api_one}"));
+            let own = format!("--data-dir {} --name {name} --peer {peer} --api {api}", data.display());
+            self.output(&format!("cluster join {peer_one} --secret {} {own}", secret.trim()));
+            fs::copy(dir.join("one/master.key"), data.join("master.key")).expect("a master key");
+        };
+        join("two", &dir.join("two"), &peer_two, &format!("http://{api_two}"));
+        let two = self.start("two", &format!("server --listen {api_two} {flags}"));
+        join("three", &self.platform.data(Role::Server), &peer_three, &self.platform.url());
+        self.serve(&self.pebble.flags());
+        let all_vote = || {
+            let status = self.cli("cluster status --json").json().ok()?;
+            (status["members"].as_array()?.iter().filter(|row| row["votes"] == true).count() == 3)
+                .then_some(())
+        };
+        wait_for("three voters", SOON, all_vote).expect("a cluster");
+        [one, two]
+    }
+
+    fn confirmed(&self, line: &str) {
+        let explained = self
+            .cli(&format!("{line} --explain --json"))
+            .executed()
+            .expect("explained")
+            .json()
+            .expect("JSON");
+        let token = explained["token"].as_str().expect("a token");
+        self.cli(&format!("{line} --confirm {token}")).executed().expect("done");
+    }
+
+    fn has_ordered_once(&self) {
+        let ca = fs::read_to_string(self.dir.path().join("logs/pebble.log")).expect("the log of pebble");
+        let counts = ["Added order", "Issued certificate"].map(|words| ca.matches(words).count());
+        assert_eq!(counts, [1, 1], "{ca}");
     }
 
     fn fingerprint(&self) -> Value {
@@ -118,9 +185,7 @@ fn the_page_about_a_failing_certificate() {
     page.walk("upload", &site, &[("CHAIN", "cert.pem"), ("KEY", "key.pem")]);
     site.serves(own.der());
     one_that_expires_tomorrow(&site);
-    let explained = site.cli("certs delete shop.example --explain --json").json().expect("JSON");
-    let token = explained["token"].as_str().expect("a token");
-    site.cli(&format!("certs delete shop.example --confirm {token}")).executed().expect("deleted");
+    site.confirmed("certs delete shop.example");
     site.serves(&site.pebble.root);
     assert_eq!(site.fingerprint(), issued, "it was kept");
 }
@@ -151,12 +216,43 @@ fn an_order_is_finished_by_a_server_that_was_killed_twice_in_the_middle_of_it() 
     site.platform.server_stopped().expect("the CA has issued, and nothing is stored");
     site.serve(&site.pebble.flags());
     site.serves(&site.pebble.root);
-
-    let ca = fs::read_to_string(site.dir.path().join("logs/pebble.log")).expect("the log of pebble");
-    let counts = ["Added order", "Issued certificate"].map(|words| ca.matches(words).count());
-    assert_eq!(counts, [1, 1], "{ca}");
+    site.has_ordered_once();
     let server = fs::read_to_string(site.platform.dir().join("logs/server.log")).expect("its log");
     assert!(!server.contains("PRIVATE KEY"));
+}
+
+#[test]
+fn the_next_leader_finishes_an_order_while_one_edge_is_dead() {
+    let mut site = Site::new();
+    let mut others = site.serve_in_a_cluster();
+    // So the edges' server does not lead at first, and has to forward their requests.
+    site.confirmed("cluster fence three --reason test");
+    site.platform.start_edge().expect("an edge");
+    let made = site.cli("nodes join-token --json").json().expect("JSON");
+    let (secret, url) = (made["result"]["secret"].as_str().expect("a secret"), site.platform.url());
+    let (tls, http) = (site.platform.tls_port(), site.platform.http_port());
+    let listen =
+        format!("--tls-listen 127.0.0.2:{tls} --http-listen 127.0.0.2:{http} --edge-metrics 127.0.0.2:0");
+    let second =
+        site.start("second", &format!("edge --name second --join-token {secret} --server {url} {listen}"));
+    let both_are_heard = || {
+        let nodes = site.cli("nodes --json").json().ok()?;
+        (nodes.as_array()?.iter().filter(|row| row["edge_acknowledged"].is_u64()).count() == 2).then_some(())
+    };
+    wait_for("two edges", SOON, both_are_heard)
+        .unwrap_or_else(|error| panic!("{error}: {:?}", site.cli("nodes --json")));
+    second.kill_hard();
+
+    for name in ["one.kill", "two.kill"] {
+        fs::write(site.platform.dir().join(name), "challenge.offered").expect("armed");
+    }
+    site.declare();
+    let killed =
+        wait_for("the leader's end", SOON, || others.iter_mut().position(|server| server.ended().is_some()));
+    let survivor = ["two.kill", "one.kill"][killed.expect("it has offered the challenge")];
+    fs::remove_file(site.platform.dir().join(survivor)).expect("the next leader waits for the dead edge");
+    site.serves(&site.pebble.root);
+    site.has_ordered_once();
 }
 
 #[test]
@@ -168,7 +264,7 @@ fn a_server_does_not_start_with_acme_flags_that_cannot_work() {
         "--acme-eab-kid one",
         "--acme-eab-key-file missing --acme-eab-kid one",
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+        let mut command = Command::new(PROGRAM);
         // It could not listen there, so it ends even if it accepts the flags.
         command.args(["server", "--listen", "192.0.2.1:7070"]).args(flags.split(' ')).current_dir(dir.path());
         let said = String::from_utf8(command.output().expect("it runs").stderr).expect("text");
