@@ -17,6 +17,8 @@ use types::Timestamp;
 const DATA: &str = "holdfast@32473";
 /// How long to wait until the receiver closes its side. After that the batch is considered delivered.
 const CLOSE: Duration = Duration::from_secs(10);
+/// How long data may go unacknowledged. Less than [`CLOSE`], so that a receiver that is gone does not pass for a slow one.
+const UNACKNOWLEDGED_MS: u32 = 8_000;
 /// How often to check whether the receiver has acknowledged the end of the connection.
 const POLL: Duration = Duration::from_millis(5);
 
@@ -28,6 +30,8 @@ pub(super) async fn send<S: AsyncRead + AsyncWrite + Unpin>(
     entries: &[Entry],
 ) -> Result<u64, SendError> {
     let temporary = |error: std::io::Error| SendError::Temporary(error.to_string());
+    rustix::net::sockopt::set_tcp_user_timeout(socket(&stream), UNACKNOWLEDGED_MS)
+        .map_err(|error| temporary(error.into()))?;
     let mut text = Vec::new();
     for entry in entries {
         write(host, entry, &mut text);

@@ -128,22 +128,33 @@ async fn fm_m3_no_line_is_lost_while_rsyslog_and_the_agent_restart() {
     task.abort();
 }
 
-/// As rsyslog does when it stops just after it has accepted a connection.
-#[tokio::test]
-async fn a_receiver_that_closes_before_the_batch_arrives_has_not_accepted_it() {
+/// Sends some lines to a receiver that does this with the connection and never reads, and expects a failure.
+async fn is_not_delivered<T>(lines: usize, receiver: fn(tokio::net::TcpStream) -> T) {
     let dir = tempfile::tempdir().expect("a directory");
     let (store, own) = store(dir.path());
     store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
-    Monitor::begin(own).line("one line");
+    let mut monitor = Monitor::begin(own);
+    (0..lines).for_each(|_| monitor.line("a line"));
     let batch = Collector::new(store, Offsets::default()).batch();
-    assert_eq!(batch.entries.len(), 1);
+    assert_eq!(batch.entries.len(), lines);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 4096).expect("a small window");
     let address = listener.local_addr().expect("an address");
     let stream = tokio::net::TcpStream::connect(address).await.expect("it listens");
-    drop(listener.accept().await.expect("a connection"));
-    stream.readable().await.expect("its end");
+    let _kept = receiver(listener.accept().await.expect("a connection").0);
     let sent = syslog::send(stream, |stream| stream, "host", &batch.entries).await;
     assert!(matches!(sent, Err(SendError::Temporary(_))), "{sent:?}");
+}
+
+/// As rsyslog does when it stops just after it has accepted a connection.
+#[tokio::test]
+async fn a_receiver_that_closes_before_the_batch_arrives_has_not_accepted_it() {
+    is_not_delivered(1, drop).await;
+}
+
+#[tokio::test]
+async fn a_receiver_that_acknowledges_only_a_part_of_the_batch_has_not_accepted_it() {
+    is_not_delivered(100, |connection| connection).await;
 }
 
 /// One HTTP request: its head and its body. Debian has no collector for OTLP.
