@@ -226,6 +226,7 @@ impl Edge {
             shared.acceptors.spawn(accept);
         }
         follower.open_ports();
+        tasks.spawn(stop.clone().run_until_cancelled_owned(tick()));
         if let Some(address) = shared.config.metrics {
             tasks.spawn(metrics::serve(Arc::clone(&shared), address, stop.clone()));
         }
@@ -250,6 +251,14 @@ impl Edge {
         stop.cancel();
         tasks.close();
         tasks.wait().await;
+    }
+}
+
+/// Keeps a timer that ends before any connection's timeout. tokio wakes its own thread with a system call for each timer
+/// that is earlier than all others, which that of every new connection would be.
+async fn tick() {
+    loop {
+        tokio::time::sleep(Duration::from(limits::BACKEND_CONNECT) / 2).await;
     }
 }
 

@@ -12,6 +12,7 @@
 //! - it resets: the client gets a reset too, so that a truncated response never looks complete.
 
 use crate::listener::{KEEPALIVE_IDLE, set_keepalive};
+use futures_util::FutureExt;
 use std::{
     cell::RefCell,
     future::poll_fn,
@@ -22,7 +23,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, ReadBuf},
+    io::{AsyncRead, Interest, ReadBuf},
     net::TcpStream,
     time::{Instant, Sleep, sleep},
 };
@@ -229,7 +230,7 @@ impl Direction {
         SCRATCH.with_borrow_mut(|scratch| {
             // Unlike `try_read`, this takes a short read as the end of the data, and does not ask the kernel again.
             let mut buffer = ReadBuf::new(scratch);
-            let read = match ready!(Pin::new(from).poll_read(context, &mut buffer))
+            let read = match ready!(Pin::new(&mut *from).poll_read(context, &mut buffer))
                 .map(|()| buffer.filled().len())
             {
                 Ok(0) if self.stage == Stage::Dropping => {
@@ -247,7 +248,10 @@ impl Direction {
             if self.stage == Stage::Dropping {
                 return Poll::Ready(Ok(()));
             }
-            match to.try_write(&scratch[..read]) {
+            // If the end follows immediately, it goes into the same packet.
+            let flags = libc::MSG_NOSIGNAL | if has_closed(from) { libc::MSG_MORE } else { 0 };
+            let send = || socket2::SockRef::from(to).send_with_flags(&scratch[..read], flags);
+            match to.try_io(Interest::WRITABLE, send) {
                 Ok(count) => {
                     self.carried += count as u64;
                     self.pending.extend_from_slice(&scratch[count..read]);
@@ -277,6 +281,12 @@ impl Direction {
             _ => Stage::Done,
         };
     }
+}
+
+/// Whether the peer is known to have closed its side without a reset. Makes no system call.
+fn has_closed(stream: &TcpStream) -> bool {
+    let ready = stream.ready(Interest::READABLE | Interest::WRITABLE).now_or_never();
+    matches!(ready, Some(Ok(ready)) if ready.is_read_closed() && !ready.is_write_closed())
 }
 
 /// Makes the socket send a reset when it is closed.

@@ -117,29 +117,33 @@ pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(UPGRADE, protocol);
 }
 
-/// Replaces what the client says about itself by what the edge knows.
-pub fn prepare_request(headers: &mut HeaderMap, origin: &Origin, id: &HeaderValue) {
+/// Removes what the client says about itself and its connection.
+pub fn clean_request(headers: &mut HeaderMap) {
     let wants_trailers = elements(headers, TE).any(|coding| coding.eq_ignore_ascii_case(b"trailers"));
     remove(headers, is_reserved);
-    headers.reserve(origin.forwarded.len() + 2);
-    for (name, value) in &origin.forwarded {
-        headers.insert(name, value.clone());
-    }
-    headers.insert(REQUEST_ID, id.clone());
     if wants_trailers {
         // gRPC servers refuse requests without it.
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
 }
 
-/// Gives a request the form of the version that its backend speaks. May be repeated for another backend.
-pub fn convert(request: &mut Request<impl Body>, origin: &Origin, version: HttpVersion) {
-    let target = request.uri().path_and_query().cloned();
-    let mut uri = hyper::http::uri::Parts::default();
-    uri.path_and_query = target;
-    if version == HttpVersion::Http2 {
-        (uri.scheme, uri.authority) = (Some(Scheme::HTTP), Some(origin.authority.clone()));
+/// Adds what the edge knows of the client, and gives a request the form of the version that its backend speaks. May be
+/// repeated for another backend.
+pub fn prepare_request(
+    request: &mut Request<impl Body>,
+    origin: &Origin,
+    id: &HeaderValue,
+    version: HttpVersion,
+) {
+    let headers = request.headers_mut();
+    headers.reserve(origin.forwarded.len() + 2);
+    for (name, value) in &origin.forwarded {
+        headers.insert(name, value.clone());
     }
+    headers.insert(REQUEST_ID, id.clone());
+    let mut uri = std::mem::take(request.uri_mut()).into_parts();
+    let absolute = (version == HttpVersion::Http2).then(|| (Scheme::HTTP, origin.authority.clone()));
+    (uri.scheme, uri.authority) = absolute.unzip();
     *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
     let (has_body, method) = (!request.body().is_end_stream(), request.method());
     let needs_length = has_body || [Method::POST, Method::PUT, Method::PATCH].contains(method);

@@ -17,6 +17,7 @@ pub mod pool;
 mod proxy;
 mod request;
 mod send_timeout;
+mod socket;
 mod tunnel;
 
 use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::Shared};
@@ -27,6 +28,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
+use socket::Socket;
 use std::{
     convert::Infallible,
     future::poll_fn,
@@ -68,13 +70,13 @@ pub async fn serve_tls(shared: &Arc<Shared>, stream: TcpStream, name: HostName, 
 /// Serves a connection without TLS.
 pub async fn serve_plain(shared: &Arc<Shared>, stream: TcpStream) -> Outcome {
     let Some(client) = Client::new(shared, &stream, None) else { return Outcome::ClientLeft };
-    serve_http1(&client, stream).await;
+    serve_http1(&client, Socket(stream)).await;
     Outcome::HttpClosed
 }
 
-async fn handshake(shared: &Shared, stream: TcpStream, hello: Vec<u8>) -> Option<Box<TlsStream<TcpStream>>> {
+async fn handshake(shared: &Shared, stream: TcpStream, hello: Vec<u8>) -> Option<Box<TlsStream<Socket>>> {
     let mut is_valid = true;
-    let accept = TlsAcceptor::from(Arc::clone(&shared.tls)).accept_with(stream, |tls| {
+    let accept = TlsAcceptor::from(Arc::clone(&shared.tls)).accept_with(Socket(stream), |tls| {
         let mut rest = &hello[..];
         while is_valid && !rest.is_empty() {
             is_valid = tls.read_tls(&mut rest).is_ok() && tls.process_new_packets().is_ok();
@@ -89,8 +91,7 @@ fn respond(
     client: &Arc<Client>,
     request: hyper::Request<Incoming>,
 ) -> impl Future<Output = Result<hyper::Response<body::Download>, Infallible>> + use<> {
-    // Boxed, because hyper keeps room for one such future in each idle connection.
-    let mut response = Box::pin(proxy::handle(client.begin_request(), request));
+    let mut response = proxy::handle(client.begin_request(), request);
     poll_fn(move |context| send_timeout::note(response.as_mut().poll(context)).map(Ok))
 }
 
@@ -110,7 +111,7 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
     }
 }
 
-async fn serve_http2(client: &Arc<Client>, stream: Box<TlsStream<TcpStream>>) {
+async fn serve_http2(client: &Arc<Client>, stream: Box<TlsStream<Socket>>) {
     let io = TokioIo::new(ClientIo::http2(stream, client));
     let connection = http2::Builder::new(send_timeout::Executor(client.shared.config.send_wait))
         .max_concurrent_streams(limits::HTTP2_STREAMS)

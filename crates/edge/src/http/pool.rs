@@ -3,7 +3,7 @@
 //! An HTTP/1 connection leaves the pool for each request. An HTTP/2 connection stays and is shared. Idle connections do
 //! not count as open for draining, and are closed after [`limits::HTTP_POOL_IDLE`].
 
-use super::body::Upload;
+use super::{body::Upload, socket::Socket};
 use crate::backend::Target;
 use hyper::{
     Request, Response,
@@ -95,7 +95,7 @@ impl Borrowed {
     /// # Errors
     /// The connection is broken.
     pub async fn new(target: &Arc<Target>, version: HttpVersion, stream: TcpStream) -> hyper::Result<Self> {
-        let io = TokioIo::new(stream);
+        let io = TokioIo::new(Socket(stream));
         // Errors of a connection reach its requests.
         let sender = match version {
             HttpVersion::Http1 => {
@@ -107,7 +107,7 @@ impl Borrowed {
             }
             HttpVersion::Http2 => {
                 // Requests would go on joining a connection to a machine that is gone.
-                let _broken = socket2::SockRef::from(io.inner())
+                let _broken = socket2::SockRef::from(&io.inner().0)
                     .set_tcp_user_timeout(Some(limits::EDGE_CONNECT_TOTAL.into()));
                 let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
                     .initial_stream_window_size(WINDOW)

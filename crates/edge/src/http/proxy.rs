@@ -24,6 +24,7 @@ use crate::{
     edge::Shared,
     routing_table::{Named, Route, Table},
 };
+use futures_util::future::BoxFuture;
 use hyper::{
     Method, Request, Response, StatusCode, Version,
     body::{Body, Incoming},
@@ -49,21 +50,29 @@ const CHALLENGES: &str = "/.well-known/acme-challenge/";
 /// How often one request is given to a connection.
 const ATTEMPTS: usize = 3;
 
-/// Answers a request.
-pub async fn handle(request: InProgress, incoming: Request<Incoming>) -> Response<Download> {
+/// Answers a request. The future is boxed, because hyper keeps room for one in each idle connection.
+pub fn handle(request: InProgress, incoming: Request<Incoming>) -> BoxFuture<'static, Response<Download>> {
     let (client, (head, body)) = (Arc::clone(&request.client), incoming.into_parts());
     let (id, form, version) = (request_id(&client.shared, &head), Form::of(&head), head.version);
-    let mut is_last = false;
-    let mut response = match admit(request, &id, &head) {
-        Ok(Admitted::Answered(response)) => response,
-        Ok(Admitted::Routed(exchange, origin)) => forward(exchange, &origin, head, body, form).await,
+    let (response, is_last) = match admit(request, &id, &head) {
+        Ok(Admitted::Routed(exchange, origin)) => return forward(exchange, origin, head, body, form),
+        Ok(Admitted::Answered(response)) => (response, false),
         Err(refusal) => {
             client.shared.meter.refused(refusal.status().as_u16());
             // What follows an ambiguous request is as ambiguous.
-            is_last |= matches!(refusal, Refusal::Malformed(_) | Refusal::Connect);
-            pages::refusal(refusal, &id, form)
+            (pages::refusal(refusal, &id, form), matches!(refusal, Refusal::Malformed(_) | Refusal::Connect))
         }
     };
+    Box::pin(std::future::ready(finish(response, &client, version, is_last)))
+}
+
+/// Tells an HTTP/1 client if this response is the last of its connection.
+fn finish(
+    mut response: Response<Download>,
+    client: &Client,
+    version: Version,
+    is_last: bool,
+) -> Response<Download> {
     let may_close = version != Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS;
     if may_close && (is_last || client.shared.stopping.is_raised()) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -150,28 +159,43 @@ fn redirect(shared: &Shared, origin: &Origin, host: &HostName, head: &Parts) -> 
     pages::redirect(&format!("https://{host}{port}{}", target.unwrap_or("/"))).map(Admitted::Answered)
 }
 
-/// Sends a request to an instance of its route.
-async fn forward(
+/// Sends a request to an instance of its route. Not an `async fn`, which would have room for the request several times.
+fn forward(
     mut exchange: Box<Exchange>,
-    origin: &Origin,
+    origin: Arc<Origin>,
     mut head: Parts,
     body: Incoming,
     form: Form,
-) -> Response<Download> {
-    let (options, is_tls) = (exchange.options, exchange.request.client.server_name.is_some());
+) -> BoxFuture<'static, Response<Download>> {
+    let (client, version) = (Arc::clone(&exchange.request.client), head.version);
+    let limit = exchange.options.max_body.bytes();
     let upgrade =
         head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
-    let body = Upload::new(body, &head, &exchange.request.client, options.max_body.bytes());
-    headers::prepare_request(&mut head.headers, origin, &exchange.id);
+    let body = Upload::new(body, &head, &client, limit);
+    headers::clean_request(&mut head.headers);
     if let Some((_, protocol)) = &upgrade {
         headers::set_upgrade(&mut head.headers, protocol.clone());
     }
     exchange.upload = body.handle();
-    let sent = match body.size_hint().lower() > options.max_body.bytes() {
-        true => Err(Refusal::TooLarge),
-        false if exchange.is_over_limit => Err(Refusal::Overloaded),
-        false => send(&mut exchange, origin, Request::from_parts(head, body)).await,
-    };
+    let mut request = Request::from_parts(head, body);
+    Box::pin(async move {
+        let sent = match request.body().size_hint().lower() > limit {
+            true => Err(Refusal::TooLarge),
+            false if exchange.is_over_limit => Err(Refusal::Overloaded),
+            false => send(&mut exchange, &origin, &mut request).await,
+        };
+        finish(respond(exchange, sent, upgrade, form), &client, version, false)
+    })
+}
+
+/// The response for the client. `upgrade`: the protocol that it has asked to switch to.
+fn respond(
+    mut exchange: Box<Exchange>,
+    sent: Result<(Response<Incoming>, Borrowed), Refusal>,
+    upgrade: Option<(OnUpgrade, HeaderValue)>,
+    form: Form,
+) -> Response<Download> {
+    let hsts = exchange.options.hsts.filter(|_| exchange.request.client.server_name.is_some());
     let checked = sent.and_then(|(response, connection)| match check(response, upgrade.is_some()) {
         Ok(response) => Ok((response, connection)),
         Err(error) => {
@@ -192,7 +216,7 @@ async fn forward(
         }
         (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange)),
     };
-    if let Some(age) = options.hsts.filter(|_| is_tls) {
+    if let Some(age) = hsts {
         let value = || format!("max-age={}", age.as_ms() / 1000).try_into().expect("a valid value");
         response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert_with(value);
     }
@@ -229,7 +253,7 @@ enum Choice {
 async fn send(
     exchange: &mut Exchange,
     origin: &Origin,
-    mut request: Request<Upload>,
+    request: &mut Request<Upload>,
 ) -> Result<(Response<Incoming>, Borrowed), Refusal> {
     let upload = exchange.upload.as_ref().map(|upload| Arc::clone(&upload.0));
     // HTTP/2 cannot switch protocols. Most apps that speak it speak HTTP/1 too.
@@ -238,12 +262,13 @@ async fn send(
     for _ in 0..ATTEMPTS {
         let mut connection = borrow(exchange, &choice, version).await?;
         let is_http2 = connection.version() == HttpVersion::Http2;
-        let options = if is_http2 { for_http2(exchange.options, &request) } else { exchange.options };
-        headers::convert(&mut request, origin, connection.version());
-        let copy = may_repeat.then(|| copy_of(&request));
+        let options = if is_http2 { for_http2(exchange.options, request) } else { exchange.options };
+        // What stays here is sent if the request is repeated. It is copied before it grows.
+        let copy = if may_repeat { copy_of(request) } else { Request::default() };
+        headers::prepare_request(request, origin, &exchange.id, connection.version());
         let sent = tokio::select! {
             biased;
-            sent = connection.send(request) => sent,
+            sent = connection.send(std::mem::replace(request, copy)) => sent,
             refusal = expiry(&options, upload.as_deref()) => {
                 exchange.report(&refusal);
                 return Err(refusal);
@@ -254,19 +279,22 @@ async fn send(
             Err(error) => error,
         };
         let target = Arc::clone(&connection.target);
-        (request, choice) = match (error.take_message(), copy) {
-            (Some(unsent), _) => (unsent, Choice::Avoid(target)),
-            // HTTP/2 reports any end of its connection as a broken pipe.
-            (None, Some(copy)) if !is_http2 && is_reset(error.error()) => {
-                may_repeat = false;
-                (copy, Choice::Avoid(target))
+        choice = match error.take_message() {
+            Some(unsent) => {
+                *request = unsent;
+                Choice::Avoid(target)
             }
-            (None, Some(copy)) if connection.is_reused && !error.error().is_parse() => {
+            // HTTP/2 reports any end of its connection as a broken pipe.
+            None if may_repeat && !is_http2 && is_reset(error.error()) => {
+                may_repeat = false;
+                Choice::Avoid(target)
+            }
+            None if may_repeat && connection.is_reused && !error.error().is_parse() => {
                 may_repeat = false;
                 target.counters.closed_first.fetch_add(1, Relaxed);
-                (copy, Choice::Only(target))
+                Choice::Only(target)
             }
-            (None, _) => {
+            None => {
                 let of_client = upload.and_then(|upload| upload.lock().failure);
                 return Err(of_client.unwrap_or_else(|| {
                     exchange.cut_off(error.error());
