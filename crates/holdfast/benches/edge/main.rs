@@ -1,16 +1,18 @@
-//! The edge beside HAProxy and nginx from Debian. Each proxy has the last core for itself; the load (`wrk`, `h2load`) and
+//! The edge beside HAProxy and nginx from Debian. Each proxy has the last core for itself; the load (`wrk`, `h2load`, rustls) and
 //! the backend (nginx) share the first. Measures the proxy's CPU time for each request, the rate, latency at half load,
 //! and memory. Medians of [`ROUNDS`] rounds, in which the proxies take turns. Writes `edge.json`.
 
 mod proxies;
 
 use demo::{Authority, Target};
+use futures_util::future::join_all;
 use proxies::{Backend, HOST, Kind, Proxy, pinned};
 use serde_json::{Map, Value, json};
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    time::{Duration, Instant},
 };
 
 const ROUNDS: usize = 5;
@@ -23,42 +25,63 @@ struct Case {
     name: &'static str,
     /// Whether nginx is measured too.
     is_http: bool,
-    /// The program and its options.
-    load: &'static [&'static str],
-    url: fn(&Proxy) -> String,
+    /// Runs for [`SECONDS`], and returns the number of requests.
+    load: fn(&Proxy, &Authority) -> f64,
 }
 
-/// Without the space, `wrk` ignores the header.
-const CONNECTION_EACH: &[&str] = &["wrk", "-H", "Connection: close"];
-
+const HTTP1: &str = "http/1.1 requests";
 const CASES: [Case; 6] = [
-    Case {
-        name: "connections by server name",
-        is_http: false,
-        load: CONNECTION_EACH,
-        url: |proxy| format!("https://{HOST}:{}/", proxy.by_name),
-    },
-    Case {
-        name: "tcp connections",
-        is_http: false,
-        load: CONNECTION_EACH,
-        url: |proxy| format!("http://{HOST}:{}/", proxy.tcp),
-    },
+    Case { name: "connections by server name", is_http: false, load: handshakes },
+    Case { name: "tcp connections", is_http: false, load: |proxy, _| connections(&tcp(proxy, "")) },
     Case {
         name: "kept-alive requests through tcp",
         is_http: false,
-        load: &["wrk"],
-        url: |proxy| format!("http://{HOST}:{}/", proxy.tcp),
+        load: |proxy, _| run(&["wrk"], &tcp(proxy, "")),
     },
     Case {
         name: "megabytes through tcp",
         is_http: false,
-        load: &["wrk"],
-        url: |proxy| format!("http://{HOST}:{}/megabyte", proxy.tcp),
+        load: |proxy, _| run(&["wrk"], &tcp(proxy, "megabyte")),
     },
-    Case { name: "http/1.1 requests", is_http: true, load: &["h2load", "--h1"], url: https },
-    Case { name: "http/2 requests", is_http: true, load: &["h2load", "-m4"], url: https },
+    Case { name: HTTP1, is_http: true, load: |proxy, _| run(&["h2load", "--h1"], &https(proxy)) },
+    Case { name: "http/2 requests", is_http: true, load: |proxy, _| run(&["h2load", "-m4"], &https(proxy)) },
 ];
+
+/// A TCP connection for each request.
+fn connections(url: &str) -> f64 {
+    let before = connections_opened();
+    // Without the space, `wrk` ignores the header.
+    let requests = run(&["wrk", "-H", "Connection: close"], url);
+    assert!(connections_opened() - before >= requests, "connections were kept alive");
+    requests
+}
+
+/// A TLS connection for each request. Not with `wrk`, which takes milliseconds for a handshake.
+fn handshakes(proxy: &Proxy, authority: &Authority) -> f64 {
+    let target = Target::tls(proxy.by_name, HOST, authority.der()).expect("a client");
+    let end = Instant::now() + Duration::from_secs(SECONDS.parse().expect("a number"));
+    let client = || async {
+        let mut requests = 0.0;
+        while Instant::now() < end {
+            let mut connection = target.connect().await.expect("a connection");
+            assert_eq!(connection.get("/").await.expect("an answer").status, 200);
+            requests += 1.0;
+        }
+        requests
+    };
+    let load = || {
+        let mut first_core = rustix::thread::CpuSet::new();
+        first_core.set(0);
+        rustix::thread::sched_setaffinity(None, &first_core).expect("a core");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(join_all((0..CONNECTIONS).map(|_| client()))).into_iter().sum()
+    };
+    std::thread::scope(|scope| scope.spawn(load).join().expect("no request fails"))
+}
+
+fn tcp(proxy: &Proxy, path: &str) -> String {
+    format!("http://{HOST}:{}/{path}", proxy.tcp)
+}
 
 fn https(proxy: &Proxy) -> String {
     format!("https://{}:{}/", proxies::SITE, proxy.https)
@@ -183,10 +206,8 @@ fn main() {
     for case in &CASES {
         let proxies = &all[..if case.is_http { 3 } else { 2 }];
         let figures = in_turns(proxies, |proxy| {
-            let (before, opened) = (proxy.cpu_micros(), connections_opened());
-            let requests = run(case.load, &(case.url)(proxy));
-            let are_new = connections_opened() - opened >= requests;
-            assert!(are_new || case.load != CONNECTION_EACH, "{}: connections were kept alive", case.name);
+            let before = proxy.cpu_micros();
+            let requests = (case.load)(proxy, &authority);
             [(proxy.cpu_micros() - before) / requests, requests / SECONDS.parse::<f64>().expect("a number")]
         });
         let mut row = compared(proxies, "CPU µs", figures.iter().map(|[cpu, _]| *cpu));
@@ -195,7 +216,7 @@ fn main() {
             rates
                 .map(|(proxy, [_, rate])| (format!("{} per second", proxy.kind.name()), json!(rate.round()))),
         );
-        if case.load.contains(&"--h1") {
+        if case.name == HTTP1 {
             full_load = figures[1][1];
         }
         println!("{}: {}", case.name, json!(row));

@@ -18,7 +18,7 @@ use types::{
     plan::{self, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
 };
 
-/// The name of the `tls` route: `wrk` sends only a name that it can resolve.
+/// The name of the `tls` route, and the host for `wrk`.
 pub const HOST: &str = "localhost";
 /// The name of the HTTP route.
 pub const SITE: &str = "site.test";
