@@ -101,13 +101,15 @@ impl Site {
             "cluster init --data-dir one --name one --peer {peer_one} --api http://{api_one}"
         ));
         let token = made.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token");
-        fs::write(self.platform.context(), format!("token = '{token}'")).expect("a context");
+        fs::write(self.platform.context(), format!("server = '{}'\ntoken = '{token}'", self.platform.url()))
+            .expect("a context");
         let mut one = self.start("one", &format!("server --listen {api_one} {flags}"));
         let is_ready =
             || demo::get_plain(&api_one, "/health/ready", SOON).ok().filter(|answer| answer.status == 200);
         one.wait_until("a leader", SOON, is_ready).expect("it leads");
         let join = |name: &str, data: &Path, peer: &str, api: &str| {
-            let secret = self.output(&format!("cluster join-token --server http://{api_one}"));
+            let secret =
+                self.output(&format!("cluster join-token --server http://{api_one} --token {token}"));
             let own = format!("--data-dir {} --name {name} --peer {peer} --api {api}", data.display());
             self.output(&format!("cluster join {peer_one} --secret {} {own}", secret.trim()));
             fs::copy(dir.join("one/master.key"), data.join("master.key")).expect("a master key");
