@@ -294,8 +294,18 @@ fn fm_p6_a_promotion_that_is_not_provably_safe_is_denied_by_name() {
     assert_eq!(unknown.code, 4, "{unknown:?}");
 
     // The target does not hear the primary, and another member does: one positive sign is enough.
-    cluster.host(1).cut_from(cluster.host(0), crate::net::Way::Both);
-    denied(&cluster, 1, &["one_authority", "the primary lives"]);
+    // An entry that is written meanwhile has it denied for lacking that one.
+    let mut said = None;
+    wait_for("a denial because the primary lives", SOON, || {
+        cluster.host(1).heal();
+        settled(&cluster);
+        cluster.host(1).cut_from(cluster.host(0), crate::net::Way::Both);
+        let said =
+            said.insert(cluster.cli(1, &[["cluster"].as_slice(), &promote(1), &["--explain"]].concat()));
+        assert_eq!(said.code, 5, "{said:?}");
+        (said.stderr.contains("one_authority") && said.stderr.contains("the primary lives")).then_some(())
+    })
+    .unwrap_or_else(|error| panic!("{error}: {said:?}"));
     writable(&cluster, &[0, 2]);
     cluster.host(1).heal();
 

@@ -76,7 +76,7 @@ impl Site {
         assert_eq!(answer.unwrap_or_else(|error| panic!("{error}: {:?}", self.cli("certs"))).status, 503);
     }
 
-    /// Runs a command without a server to its end, and returns its output.
+    /// Runs a command without the platform's `--server`, and returns its output.
     fn output(&self, line: &str) -> String {
         let output = self.platform.program(PROGRAM).args(line.split(' ')).output().expect("it runs");
         assert!(output.status.success(), "{line}: {output:?}");
@@ -92,8 +92,8 @@ impl Site {
         Process::start(self.platform.dir(), name, &mut command).expect("it starts")
     }
 
-    /// Makes the platform's server the third of a cluster. Returns the other two; the first leads.
-    fn serve_in_a_cluster(&mut self) -> [Process; 2] {
+    /// Makes the platform's server the third of a cluster. Returns the other two, and the flags for the first, which leads.
+    fn serve_in_a_cluster(&mut self) -> ([Process; 2], String) {
         let [api_one, api_two, peer_one, peer_two, peer_three] =
             free_ports().expect("ports").map(|port| format!("127.0.0.1:{port}"));
         let (dir, flags) = (self.platform.dir(), self.pebble.flags().join(" "));
@@ -124,7 +124,7 @@ impl Site {
                 .then_some(())
         };
         wait_for("three voters", SOON, all_vote).expect("a cluster");
-        [one, two]
+        ([one, two], format!("--server http://{api_one} --token {token}"))
     }
 
     fn confirmed(&self, line: &str) {
@@ -226,7 +226,7 @@ fn an_order_is_finished_by_a_server_that_was_killed_twice_in_the_middle_of_it() 
 #[test]
 fn the_next_leader_finishes_an_order_while_one_edge_is_dead() {
     let mut site = Site::new();
-    let mut others = site.serve_in_a_cluster();
+    let (mut others, at_leader) = site.serve_in_a_cluster();
     // So the edges' server does not lead at first, and has to forward their requests.
     site.confirmed("cluster fence three --reason test");
     site.platform.start_edge().expect("an edge");
@@ -238,11 +238,10 @@ fn the_next_leader_finishes_an_order_while_one_edge_is_dead() {
     let second =
         site.start("second", &format!("edge --name second --join-token {secret} --server {url} {listen}"));
     let both_are_heard = || {
-        let nodes = site.cli("nodes --json").json().ok()?;
+        let nodes: Value = serde_json::from_str(&site.output(&format!("nodes --json {at_leader}"))).ok()?;
         (nodes.as_array()?.iter().filter(|row| row["edge_acknowledged"].is_u64()).count() == 2).then_some(())
     };
-    wait_for("two edges", SOON, both_are_heard)
-        .unwrap_or_else(|error| panic!("{error}: {:?}", site.cli("nodes --json")));
+    wait_for("two edges", SOON, both_are_heard).expect("the leader hears them");
     second.kill_hard();
 
     for name in ["one.kill", "two.kill"] {
