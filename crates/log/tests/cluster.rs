@@ -740,7 +740,7 @@ fn fm_cfg10_a_leader_whose_disk_hangs_learns_that_another_leads() {
 
 /// If both others had an entry that it lost in a crash, it could not be elected again, and no other member may stand.
 #[test]
-fn a_primary_sends_an_entry_before_it_is_durable_only_for_a_handover() {
+fn a_primary_sends_only_durable_entries_until_its_disk_hangs() {
     let disks: BTreeMap<NodeId, SimDisk> = (1..=3).map(|number| (id(number), SimDisk::new(7))).collect();
     let cluster = Cluster::on(3, Failover::Operator, disks);
     let primary = cluster.board.leader();
@@ -748,12 +748,11 @@ fn a_primary_sends_an_entry_before_it_is_durable_only_for_a_handover() {
     cluster.board.level(&primary);
     let (before, standby) = (primary.position().last, cluster.board.member(id(2)));
     let hangs = cluster.disks[&primary.node()].hang();
-    let _write = primary.append(EventId::new(1), event("under way"));
-    soon("the disk to count as hanging", || primary.unfit().has(Unfit::DISK).then_some(()));
-    assert_eq!(standby.position().last, before);
-    cluster.runtime.block_on(primary.hand_over(id(2), b"its disk hangs", PATIENCE)).expect("handed over");
-    assert_eq!(texts(&standby), ["before", "under way"]);
+    let write = primary.append(EventId::new(1), event("under way"));
+    soon("a standby to have the entry", || (standby.position().last > before).then_some(()));
+    assert!(primary.unfit().has(Unfit::DISK), "it was sent before it was durable");
     drop(hangs);
+    write.wait().expect("written when the disk answers");
 }
 
 #[test]

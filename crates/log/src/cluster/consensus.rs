@@ -85,7 +85,7 @@ impl Start {
     async fn run(self, started: &Started, stopped: oneshot::Receiver<()>) {
         let node = self.log.node();
         let mut storage = RaftStorage::new(Arc::clone(&self.log));
-        storage.durable_first = (self.options.failover == Failover::Operator).then(|| Arc::clone(&self.gate));
+        storage.durable_first = self.options.failover == Failover::Operator;
         if self.options.wal.mistake == Some(Mistake::LeaderResumes)
             && let Err(error) = storage.resume()
         {

@@ -11,12 +11,8 @@
 //! - Nothing is purged. A member that is far behind receives entries from the archive, so snapshots are never
 //!   sent between members.
 
-use super::{
-    log::lock,
-    proposal_queue::ProposalQueue,
-    type_config::{
-        Applied, Candidate, Leader, LogEntry, Member, TypeConfig, decode_members, from_raft_index, log_id,
-    },
+use super::type_config::{
+    Applied, Candidate, Leader, LogEntry, Member, TypeConfig, decode_members, from_raft_index, log_id,
 };
 use crate::{
     Kind,
@@ -44,8 +40,8 @@ const SEND_BYTES: usize = 2 << 20;
 /// The commit index is written to disk after this many entries, so that a long catch-up resumes after a
 /// restart.
 const NOTE_EVERY: u64 = 4096;
-/// How often entries that wait for the disk check for a handover.
-const HANDOVER_CHECK: Duration = Duration::from_millis(50);
+/// How often entries that wait for the disk check whether it hangs.
+const DISK_CHECK: Duration = Duration::from_millis(50);
 
 /// openraft's log storage over a member's log.
 #[derive(Clone, Debug)]
@@ -53,9 +49,9 @@ pub struct RaftStorage {
     log: Arc<MemberLog>,
     /// The last vote, including whether it has won, which is not stored on disk.
     vote: Arc<Mutex<Option<VoteOf<TypeConfig>>>>,
-    /// If set, a leader sends only entries that are durable here. Otherwise it can come back from a crash with a
+    /// Whether a leader sends only entries that are durable here. Otherwise it can come back from a crash with a
     /// shorter log than all others, and lose every election. That matters if only this member may stand.
-    pub(super) durable_first: Option<Arc<Mutex<ProposalQueue>>>,
+    pub(super) durable_first: bool,
 }
 
 fn broken(error: impl std::fmt::Display) -> io::Error {
@@ -77,7 +73,7 @@ impl RaftStorage {
         let vote = log.vote();
         let leader_id = |node| Candidate { term: vote.term.get(), node };
         let vote = vote.voted_for.map(|node| openraft::Vote { leader_id: leader_id(node), committed: false });
-        Self { log, vote: Arc::new(Mutex::new(vote)), durable_first: None }
+        Self { log, vote: Arc::new(Mutex::new(vote)), durable_first: false }
     }
 
     /// Marks the own vote of the last term as won, if this node wrote entries in it. A deliberate
@@ -97,18 +93,15 @@ impl RaftStorage {
         self.vote.lock().expect("no thread panics while it holds this")
     }
 
-    /// Waits until an entry may be sent, and returns the last one that may. That is not limited after a change of
-    /// leadership, when openraft sends none of them, nor for a handover from a hanging disk, whose target needs all.
-    async fn sendable(&self, first: Index, queue: &Mutex<ProposalQueue>) -> Option<Index> {
+    /// Waits until an entry is durable or leadership changes. A disk that hangs or is full ends the wait too: a
+    /// handover needs the entry at its target.
+    async fn wait_until_durable(&self, index: Index) {
         let (mut durable, vote) = (self.log.durable(), self.log.vote());
-        while self.log.vote() == vote && !(self.log.hangs() && lock(queue).handing.is_some()) {
-            tokio::select! {
-                biased;
-                Ok(last) = durable.wait_for(|at| *at >= first) => return Some(*last),
-                () = tokio::time::sleep(HANDOVER_CHECK) => {}
+        while self.log.vote() == vote && !self.log.hangs() && !self.log.is_short_of_space() {
+            if tokio::time::timeout(DISK_CHECK, durable.wait_for(|at| *at >= index)).await.is_ok() {
+                return;
             }
         }
-        None
     }
 
     async fn entries(&self, from: Index, until: Index, bytes: usize) -> Result<Vec<LogEntry>, io::Error> {
@@ -189,12 +182,9 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
 
     /// The entries for another member.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        // Read before the wait, during which they may be truncated.
-        let mut entries = self.entries(from_raft_index(start), from_raft_index(end), SEND_BYTES).await?;
-        if let Some(queue) = &self.durable_first
-            && let Some(last) = self.sendable(from_raft_index(start), queue).await
-        {
-            entries.retain(|entry| from_raft_index(entry.id.index) <= last);
+        let entries = self.entries(from_raft_index(start), from_raft_index(end), SEND_BYTES).await?;
+        if let Some(last) = entries.last().filter(|_| self.durable_first) {
+            self.wait_until_durable(from_raft_index(last.id.index)).await;
         }
         Ok(entries)
     }
