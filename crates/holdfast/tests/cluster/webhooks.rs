@@ -49,6 +49,8 @@ fn every_event_arrives_in_order_though_the_member_that_sends_is_killed_before_it
         (row["waiting"] == 0 && row["delivered"].as_u64() >= Some(39)).then_some(())
     })
     .expect("in time");
+    // The member that was started last may still be applying events.
+    cluster.caught_up(&ALL);
     let written = cluster.events(0).into_iter().filter(|event| event["kind"] == "config.written");
     let written: Vec<u64> = written.map(|event| event["id"].as_u64().expect("a number")).collect();
     assert_eq!(written.len(), 39);
