@@ -62,6 +62,12 @@ fn tls(authority: &Authority, number: u128) -> Tls {
     identity(authority, number).tls().expect("usable")
 }
 
+/// Any port at a loopback address of this process, so that no other test takes it while its listener is away.
+fn any_port() -> SocketAddr {
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    SocketAddr::from(([127, high + 1, middle, low], 0))
+}
+
 fn at(address: SocketAddr) -> Member {
     Member { peer: address.to_string(), ..Member::default() }
 }
@@ -143,7 +149,7 @@ struct Served {
 
 impl Served {
     async fn new(tls: Tls, echo: Echo) -> Self {
-        Self::at("127.0.0.1:0".parse().expect("an address"), tls, echo).await
+        Self::at(any_port(), tls, echo).await
     }
 
     async fn at(address: SocketAddr, tls: Tls, echo: Echo) -> Self {
@@ -244,7 +250,7 @@ async fn a_member_is_asked_and_answers() {
 async fn a_member_that_is_back_is_asked_without_a_pause() {
     let authority = authority();
     let caller = Caller::new(tls(&authority, 1));
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let listener = TcpListener::bind(any_port()).await.expect("a port");
     let address = listener.local_addr().expect("bound");
     drop(listener);
     // Until it rests for long between two tries.
@@ -581,7 +587,7 @@ impl Cluster {
     }
 
     fn start(&mut self, node: NodeId) {
-        let known = self.members.get(&node).map_or("127.0.0.1:0", |member| &member.peer);
+        let known = self.members.get(&node).map_or(any_port().to_string(), |member| member.peer.clone());
         let listener = self.runtime.block_on(TcpListener::bind(known)).expect("a port");
         let own = at(listener.local_addr().expect("bound"));
         self.members.insert(node, own.clone());

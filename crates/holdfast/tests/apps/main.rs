@@ -78,7 +78,13 @@ fn try_out(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
     let stopped = Instant::now();
     platform.cli(&["scale", &format!("{process}=0"), "--app", app])?.executed()?;
     wait_for(&format!("{app} to stop"), SOON, || platform.running().is_empty().then_some(()))?;
-    let events = platform.cli(&["events", "--app", app, "--limit", "500", "--json"])?.stdout;
+    // The agent reports the end after the process is gone.
+    let events = wait_for("the end of the instance to be in the log", SOON, || {
+        let events = platform.cli(&["events", "--app", app, "--limit", "500", "--json"]).ok()?.stdout;
+        let is_there =
+            events.lines().any(|line| line.contains("instance.stopped") && line.contains(&instance));
+        is_there.then_some(events)
+    })?;
     let at = |kind: &str| -> Option<u64> {
         let line = events.lines().rfind(|line| line.contains(kind) && line.contains(&instance))?;
         serde_json::from_str::<serde_json::Value>(line).ok()?["at"].as_u64()

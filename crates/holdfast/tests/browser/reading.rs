@@ -267,8 +267,10 @@ fn a_session_ends_with_its_token_and_a_viewer_can_do_nothing() {
     browser.reads("read access only");
     assert!(!browser.has("form[action^=\"/do/\"]"));
     // A page is open while its token is revoked.
-    let (short, other) = (scene.token("short", "owner", "6s"), Browser::start(&At::here()));
-    other.log_in(&url, &short);
+    // The browser starts first, which may take longer than the token lives.
+    let other = Browser::start(&At::here());
+    other.go(&format!("{url}/login"));
+    other.log_in(&url, &scene.token("short", "owner", "10s"));
     other.reads("owner in main");
     wait_for("the end of the session to be said", SOON, || {
         other.text("#lost").contains("Your session has ended").then_some(())

@@ -86,6 +86,13 @@ fn fm_cfg5_a_member_that_stood_still_or_was_killed_says_how_old_its_data_is() {
     writers.more(200);
     cluster.start(follower);
     afterwards(&cluster, follower, &mut reads);
+    // Until it has caught up the leader answers for it, which may take all that time.
+    wait_for("reads that the follower answers itself", SOON, || {
+        let sent = Instant::now();
+        reads.extend(answered(sent, read(cluster.host(follower), cluster.token())));
+        (reads.iter().filter(|read| read.age.is_some()).count() > 20).then_some(())
+    })
+    .expect("it catches up");
     let of_follower = reads.len();
     // One that led goes on to believe it for a moment.
     stands_still(&cluster, leader, &mut reads);

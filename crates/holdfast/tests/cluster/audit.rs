@@ -83,6 +83,8 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     cluster.start(1);
     cluster.start(2);
     cluster.all_vote(3);
+    // A member shows executed requests from the events that it has applied.
+    cluster.caught_up(&ALL);
     vec![
         (executed, "executed"),
         (refused, "refused"),
@@ -121,6 +123,7 @@ fn the_audit_shows_every_attempt_once_whichever_member_was_killed() {
         once(&cluster, other);
         cluster.start(at);
         cluster.all_vote(3);
+        cluster.caught_up(&ALL);
         reads_all(&cluster, at);
         once(&cluster, at);
     }

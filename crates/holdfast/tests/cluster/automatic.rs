@@ -5,7 +5,7 @@ use crate::{
     ledger::{Told, Writers, write},
     net::Way,
     reviews::Review,
-    scene::{ANSWER, Cluster, Made, NAMES, SOON},
+    scene::{ANSWER, Cluster, Made, NAMES, SOON, STEADY},
     wire::Call,
 };
 use demo::wait_for;
@@ -31,13 +31,14 @@ fn writable(cluster: &Cluster, at: usize) {
 
 #[test]
 fn a_cluster_of_three_forms_serves_and_forwards() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of(Made { members: 3, flags: STEADY, ..Made::default() });
     let leader = cluster.leader_among(&ALL);
     let follower = others(leader)[0];
     for at in ALL {
         let line = write(&cluster, at);
         assert!(matches!(line.told, Told::Executed(_)), "through {}: {line:?}", NAMES[at]);
     }
+    cluster.caught_up(&ALL);
     reads_are_labelled(&cluster, leader, follower);
     cluster.same_everywhere(&ALL);
 
@@ -125,8 +126,7 @@ fn fm_cfg2_a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 /// So many followers of so many members are killed under load.
 fn minority(members: usize, victims: usize) {
     // The leader lives, and is not to lose an election only because five servers and all else share a few cores.
-    let flags = &["--election-ms", "1000-2000"];
-    let mut cluster = Cluster::of(Made { members, flags, ..Made::default() });
+    let mut cluster = Cluster::of(Made { members, flags: STEADY, ..Made::default() });
     let all: Vec<usize> = (0..members).collect();
     let leader = cluster.leader_among(&all);
     let followers: Vec<usize> = all.iter().copied().filter(|at| *at != leader).collect();

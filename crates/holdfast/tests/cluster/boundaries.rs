@@ -319,8 +319,15 @@ impl Trial {
         voters.iter().for_each(|at| self.cluster.arm(*at, boundary, times));
         self.cluster.kill(old);
         let victim = self.cluster.killed_at_one_of(&voters, boundary);
-        voters.iter().for_each(|at| self.cluster.disarm(*at));
-        for at in [old, victim] {
+        let mut dead = vec![old, victim];
+        for at in voters.into_iter().filter(|at| *at != victim) {
+            // Both may have stood for election at the same time.
+            if !self.cluster.disarm(at) {
+                self.cluster.killed_at(at, boundary);
+                dead.push(at);
+            }
+        }
+        for at in dead {
             self.cluster.start(at);
         }
         self.primary = self.one_leads();
@@ -502,9 +509,11 @@ fn fm_o3_a_promotion_whose_client_hangs_up_runs_to_its_end_and_its_reason_is_use
     let (host, bearer) = (trial.cluster.host(1).clone(), format!("Bearer {}", trial.cluster.token()));
     let headers = [("authorization", bearer.as_str()), ("holdfast-confirm", asked.token.as_str())];
     let call = Call { method: "POST", path: &asked.path, headers: &headers, body: Some(&asked.body) };
-    let lost = wire::call(&host, &call, std::time::Duration::from_millis(1500));
-    assert!(matches!(lost, Err(Lost::Unknown(_))), "{lost:?}");
+    let client = wire::send(&host, &call, ANSWER);
     trial.cluster.stopped_at(1);
+    client.set_nonblocking(true).expect("set");
+    client.peek(&mut [0]).expect_err("no answer yet");
+    drop(client);
     trial.cluster.signal(1, libc::SIGCONT);
     wait_for("the act to be written down as executed", SOON, || {
         journal(&trial.cluster, 1, why).contains(&"executed".to_owned()).then_some(())
@@ -519,7 +528,7 @@ fn fm_o3_a_promotion_whose_client_hangs_up_runs_to_its_end_and_its_reason_is_use
     trial.cluster.start(2);
     trial.cluster.start(0);
     trial.writable(&ALL);
-    let said = lost;
+    let said = Err(Lost::Unknown("the client hung up".into()));
     trial.acts.push(Act { why: why.to_owned(), gives: Gives::New, said, moved: true });
     trial.judge();
 }

@@ -39,11 +39,14 @@ fn fm_t1_a_leader_whose_clock_jumps_two_days_ahead_moves_nothing_but_the_lead() 
     run(&cluster, right, &["config", "namespaces", "create", "shop"]);
     run(&cluster, right, &["config", "set", "shop", "price=1"]);
     run(&cluster, right, &["config", "draft", "shop", "price=2", "--title", "tomorrow", "--submit"]);
+    // The next command looks the change up at this follower.
+    cluster.caught_up(&ALL);
     run(&cluster, right, &["config", "schedule", "--at", "10h", "--yes"]);
     let made = run(&cluster, right, &["tokens", "create", "ci", "--role", "developer", "--expires-in", "8h"]);
     let token = made.split_whitespace().find(|word| word.starts_with("hf_")).expect("a secret").to_owned();
     let price = |at: usize| run(&cluster, at, &["config", "get", "shop", "price", "--token", &token]);
 
+    cluster.caught_up(&ALL);
     cluster.set_clock(wrong, "+2d");
     let next = cluster.leader_among(&others);
     // A client there has the wrong clock too, and reads need no clock.

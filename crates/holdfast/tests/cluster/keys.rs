@@ -137,6 +137,7 @@ fn an_instance_is_given_its_secrets(cluster: &Cluster, at: usize) {
     );
     fs::write(&manifest, text).expect("written");
     run(&["apply", "-f", &manifest.display().to_string(), "--yes", "--no-wait"]);
+    cluster.caught_up(&ALL);
     run(&["secrets", "set", &format!("API_KEY={SECRET}"), "--app", "shop", "--no-wait"]);
     let lease = json!({ "role": "agent", "generation": 0, "pressure": null, "running": [] });
     let stream =

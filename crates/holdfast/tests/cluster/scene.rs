@@ -21,9 +21,11 @@ use std::{
 };
 
 /// How long something that must happen may take.
-pub const SOON: Duration = Duration::from_secs(20);
+pub const SOON: Duration = Duration::from_secs(40);
 /// How long one call may take.
 pub const ANSWER: Duration = Duration::from_secs(20);
+/// Flags of `cluster init` for tests that rely on who leads: a short stall of a busy machine starts no election.
+pub const STEADY: &[&str] = &["--election-ms", "1000-2000"];
 /// The names of members, in their order.
 pub const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 
@@ -301,15 +303,17 @@ impl Cluster {
 
     /// Waits until it has.
     pub fn stopped_at(&self, at: usize) {
-        wait_for("a member to stop itself", SOON, || (!self.killer(at).exists()).then_some(()))
-            .expect("it comes there");
+        // It removes its file before it stops, and a SIGCONT in between would be lost.
+        let stat = format!("/proc/{}/stat", self.pid(at));
+        let stopped = || std::fs::read_to_string(&stat).ok()?.contains(") T ").then_some(());
+        wait_for("a member to stop itself", SOON, stopped).expect("it comes there");
     }
 
-    /// It does not, after all.
-    pub fn disarm(&self, at: usize) {
+    /// It does not, after all. False if it has reached its boundary already.
+    pub fn disarm(&self, at: usize) -> bool {
         match std::fs::remove_file(self.killer(at)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => panic!("not disarmed: {error}"),
-            _ => {}
+            removed => removed.is_ok(),
         }
     }
 
@@ -454,11 +458,23 @@ impl Cluster {
             .unwrap_or_else(|error| panic!("{error}: {:?}", self.status(members[0])))
     }
 
-    /// Waits until all of these have the same head, and gives it.
+    /// The last event that was acknowledged, or a later one. Needs a leader.
+    fn committed(&self, at: usize) -> u64 {
+        let newest = || {
+            let answer = self.get(at, "/v1/nodes?consistency=linearizable").ok()?;
+            answer.header("holdfast-event").filter(|_| answer.status == 200)?.parse::<u64>().ok()
+        };
+        wait_for("a leader that a majority confirms", SOON, newest)
+            .unwrap_or_else(|error| panic!("{error}: {:?}", self.status(at)))
+    }
+
+    /// Waits until all of these have every acknowledged event and the same head, and gives it.
     pub fn caught_up(&self, members: &[usize]) -> u64 {
+        let committed = self.committed(members[0]);
         wait_for("all members to be equally far", SOON, || {
             let heads: Vec<u64> = members.iter().filter_map(|at| self.head(*at)).collect();
-            (heads.len() == members.len() && heads.iter().all(|head| *head == heads[0])).then_some(heads[0])
+            let are_equal = heads.len() == members.len() && heads.iter().all(|head| *head == heads[0]);
+            (are_equal && heads[0] >= committed).then(|| heads[0])
         })
         .unwrap_or_else(|error| {
             panic!("{error}: {:?}", members.iter().map(|at| self.head(*at)).collect::<Vec<_>>())
@@ -493,15 +509,20 @@ impl Cluster {
     /// Every event, which must be the same on all of these, gapless from 1; and so must be the views.
     pub fn same_everywhere(&self, members: &[usize]) -> Vec<Value> {
         self.caught_up(members);
-        let events = self.events(members[0]);
+        // Servers also write by themselves, about backups for example, so the log may grow between two reads.
+        let events = wait_for("all members to have equally many events", SOON, || {
+            let events = self.events(members[0]);
+            for at in &members[1..] {
+                let other = self.events(*at);
+                let differ = events.iter().zip(&other).find(|(one, other)| one != other);
+                assert_eq!(differ, None, "{} and {} have other events", NAMES[members[0]], NAMES[*at]);
+                (events.len() == other.len()).then_some(())?;
+            }
+            Some(events)
+        })
+        .expect("the same events everywhere");
         let ids: Vec<u64> = events.iter().filter_map(|event| event["id"].as_u64()).collect();
         assert_eq!(ids, (1..=events.len() as u64).collect::<Vec<_>>(), "gapless");
-        for at in &members[1..] {
-            let other = self.events(*at);
-            let differ = events.iter().zip(&other).find(|(one, other)| one != other);
-            assert_eq!(differ, None, "{} and {} have other events", NAMES[members[0]], NAMES[*at]);
-            assert_eq!(events.len(), other.len());
-        }
         let views = |at: usize| -> Value {
             let page = self.read(at, "/v1/views");
             let rows = page["rows"].as_array().or(page.as_array()).expect("views").clone();

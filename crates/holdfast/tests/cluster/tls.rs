@@ -3,7 +3,7 @@
 
 use crate::{
     ledger,
-    scene::{ANSWER, Cluster, NAMES},
+    scene::{ANSWER, Cluster, NAMES, STEADY},
     wire::Call,
 };
 use std::process::Stdio;
@@ -14,7 +14,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 fn members_that_others_reach_are_asked_handed_on_and_sent_on_over_tls() {
     let mut cluster = Cluster::machines(ALL.len());
     cluster.listen_for_others();
-    cluster.found(&[]);
+    cluster.found(STEADY);
     ALL[1..].iter().for_each(|at| cluster.join(*at));
     cluster.all_vote(ALL.len());
     let leader = cluster.leader_among(&ALL);
@@ -35,6 +35,7 @@ fn members_that_others_reach_are_asked_handed_on_and_sent_on_over_tls() {
     let id = ledger::fresh().to_string();
     let create = ["tokens", "create", "ci", "--role", "viewer", "--request-id", &id];
     cli(two, &named(one), &create).executed().expect("handed on");
+    cluster.caught_up(&ALL);
     for at in ALL {
         let said = cli(one, &named(at), &["requests", "show", &id]).executed().expect("known there");
         assert!(said.stdout.contains("executed"), "{}", said.stdout);
@@ -73,6 +74,7 @@ fn members_that_others_reach_are_asked_handed_on_and_sent_on_over_tls() {
     let other = named(one);
     cluster.kill(leader);
     cluster.leader_among(&[one, two]);
+    cluster.caught_up(&[one, two]);
     let show = ["requests", "show", &id, "--server", &other];
     let said = cluster.cli(two, &show).executed().expect("known there");
     assert!(said.stdout.contains("executed"), "{}", said.stdout);

@@ -1,7 +1,7 @@
 //! Webhooks across the end of the member that sends them.
 
 use crate::{
-    scene::{Cluster, SOON},
+    scene::{Cluster, SOON, STEADY},
     stages::post,
 };
 use demo::{Receiver, wait_for};
@@ -20,7 +20,7 @@ fn change(cluster: &Cluster, value: u32) {
 fn every_event_arrives_in_order_though_the_member_that_sends_is_killed_before_it_says_so() {
     let mut cluster = Cluster::machines(4);
     cluster.serve_with(&["--webhook-allow", "10.77.0.0/24"]);
-    cluster.found(&[]);
+    cluster.found(STEADY);
     cluster.join(1);
     cluster.join(2);
     cluster.all_vote(3);

@@ -57,6 +57,13 @@ pub fn call(host: &Host, call: &Call<'_>, patience: Duration) -> Result<Answer, 
     exchange(&stream, &stream, call, deadline)
 }
 
+/// Sends a request to the member on this machine and reads no answer. The client hangs up when this is dropped.
+pub fn send(host: &Host, call: &Call<'_>, patience: Duration) -> TcpStream {
+    let mut stream = connect(host, API, patience).expect("a connection");
+    stream.write_all(request(call).as_bytes()).expect("sent");
+    stream
+}
+
 /// Asks the member on this machine over TLS, at the address by which others reach it.
 pub fn call_over_tls(
     host: &Host,
@@ -78,13 +85,7 @@ fn connect(host: &Host, address: SocketAddr, patience: Duration) -> Result<TcpSt
     connected.map_err(|error| Lost::NotSent(error.to_string()))
 }
 
-fn exchange(
-    mut stream: impl Read + Write,
-    socket: &TcpStream,
-    call: &Call<'_>,
-    deadline: Instant,
-) -> Result<Answer, Lost> {
-    let lost = |error: std::io::Error| Lost::Unknown(error.to_string());
+fn request(call: &Call<'_>) -> String {
     let mut text =
         format!("{} {} HTTP/1.1\r\nhost: holdfast\r\nconnection: close\r\n", call.method, call.path);
     call.headers.iter().for_each(|(name, value)| text.push_str(&format!("{name}: {value}\r\n")));
@@ -102,7 +103,17 @@ fn exchange(
         }
         None => text.push_str("\r\n"),
     }
-    stream.write_all(text.as_bytes()).map_err(lost)?;
+    text
+}
+
+fn exchange(
+    mut stream: impl Read + Write,
+    socket: &TcpStream,
+    call: &Call<'_>,
+    deadline: Instant,
+) -> Result<Answer, Lost> {
+    let lost = |error: std::io::Error| Lost::Unknown(error.to_string());
+    stream.write_all(request(call).as_bytes()).map_err(lost)?;
     let mut whole = Vec::new();
     let mut piece = vec![0; 64 << 10];
     loop {

@@ -138,7 +138,8 @@ impl Printer {
 fn says(process: &mut Process, text: &str) {
     let log = process.log().to_owned();
     let said = || std::fs::read_to_string(&log).is_ok_and(|said| said.contains(text)).then_some(());
-    process.wait_until(text, SOON, said).expect("it says so");
+    // It may say it and end between the two checks of the wait.
+    process.wait_until(text, SOON, said).or_else(|error| said().ok_or(error)).expect("it says so");
 }
 
 /// What the servers know of a client.

@@ -16,7 +16,7 @@ use api::{
     Receipt, RequestState, RequestVerdict, RestartRequest, RollbackRequest, ScaleRequest, Sending,
     TokenRequest, TokenRole, WriteResult, operation::PathParams, routes,
 };
-use demo::wait_for;
+use demo::{free_ports, wait_for};
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, process::Command, sync::Arc, time::Duration};
 use types::{
     ByteSize, DurationMs, MilliCpu, Name, RequestId, TokenId,
@@ -575,9 +575,7 @@ fn fm_o5_a_connection_cut_anywhere_never_makes_a_wrong_verdict() {
 fn fm_o5_a_connection_that_is_never_made_is_not_executed() {
     let (scene, image) = scene();
     // Refused at once: nothing listens. Never answered: the listener's backlog is full.
-    let refused = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = refused.local_addr().expect("bound");
-    drop(refused);
+    let [port] = free_ports().expect("a port").map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     let silent = Full::new();
     let (secret, nothing) = (scene.token().to_owned(), TokenId::from_u128(5).to_string());
     for (number, to) in [(0, port), (1, port), (2, port), (3, silent.address), (4, silent.address)] {

@@ -246,6 +246,7 @@ fn fm_o3_a_client_that_dies_waiting_leaves_what_the_log_says() {
         child.kill().expect("SIGKILL");
         child.wait().expect("reaped");
         scene.goes_on(0);
+        wait_for("a verdict", SOON, || scene.state(0, *id).is_final.then_some(())).expect("it goes on");
         assert_eq!(scene.verdict(0, *id), RequestVerdict::Executed);
         assert_eq!(scene.effects(0, *id).len(), 1);
     }

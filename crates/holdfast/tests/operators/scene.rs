@@ -166,9 +166,9 @@ impl Scene {
         self.launch(at);
         let client = self.client(at);
         wait_for("a server that knows a leader", SOON, || {
-            self.block(client.read(routes::CLUSTER, &[]))
-                .is_ok_and(|status| status.leader.is_some())
-                .then_some(())
+            self.block(client.read(routes::CLUSTER, &[])).ok()?.leader?;
+            // Unlike the status and the events, this is answered by a leader only once it has applied its log.
+            self.block(client.rows(routes::NODES, &[])).ok()
         })
         .unwrap_or_else(|error| panic!("{error}: {}", self.last_words(at)));
     }
@@ -225,8 +225,10 @@ impl Scene {
 
     /// Waits until it has.
     pub fn stopped_at(&self, at: usize) {
-        wait_for("a server to stand still", SOON, || (!self.killer(at).exists()).then_some(()))
-            .expect("it comes there");
+        // It removes its file before it stops, and a SIGCONT in between would be lost.
+        let stat = format!("/proc/{}/stat", self.members[at].process.as_ref().expect("it runs").pid());
+        let stopped = || std::fs::read_to_string(&stat).ok()?.contains(") T ").then_some(());
+        wait_for("a server to stand still", SOON, stopped).expect("it comes there");
     }
 
     /// Lets it go on.

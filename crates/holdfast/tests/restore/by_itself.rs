@@ -94,7 +94,9 @@ fn fm_b_a_server_backs_itself_up_and_drills_on_its_own() {
     assert_ne!(first["last"]["id"], second["last"]["id"]);
     assert!(second["place"].as_str().is_some_and(|place| place.ends_with("backups")), "{second}");
     scene.until("old ones to be taken away", |_| scene.listed().len() <= 3);
-    assert!(!scene.path("data/drill/holdfast-drill").exists() || scene.backups()["busy"] == "drill");
+    // The next drill may be under way.
+    let drilled = scene.path("data/drill/holdfast-drill");
+    wait_for("a drill to leave nothing", SOON, || (!drilled.exists()).then_some(())).expect("no leftovers");
 
     // Out of turn, and shown to people.
     let head = scene.events("data").len() as u64;

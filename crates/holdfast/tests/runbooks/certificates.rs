@@ -97,8 +97,9 @@ impl Site {
         let [api_one, api_two, peer_one, peer_two, peer_three] =
             free_ports().expect("ports").map(|port| format!("127.0.0.1:{port}"));
         let (dir, flags) = (self.platform.dir(), self.pebble.flags().join(" "));
+        let steady = crate::scene::STEADY.join(" ");
         let made = self.output(&format!(
-            "cluster init --data-dir one --name one --peer {peer_one} --api http://{api_one}"
+            "cluster init --data-dir one --name one --peer {peer_one} --api http://{api_one} {steady}"
         ));
         let token = made.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token");
         fs::write(self.platform.context(), format!("server = '{}'\ntoken = '{token}'", self.platform.url()))

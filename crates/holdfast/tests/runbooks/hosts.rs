@@ -196,6 +196,11 @@ fn the_firewall(site: &mut Site) {
     let mut owner = site.program("nft").arg("-i").stdin(Stdio::piped()).spawn().expect("nft");
     let mut typed = owner.stdin.take().expect("a pipe");
     writeln!(typed, "delete table inet {table}\nadd table inet {table} {{ flags owner; }}").expect("typed");
+    wait_for("the table to be taken", SOON, || {
+        let listed = site.program("nft").args(["list", "table", "inet", &table]).output().ok()?;
+        String::from_utf8_lossy(&listed.stdout).contains("flags owner").then_some(())
+    })
+    .expect("nft has done it");
     site.platform.start_agent().expect("the agent again");
     let words = [("DATA", data.as_str())];
     assert!(page.says("look", site, &words).contains("firewall rules are missing"));

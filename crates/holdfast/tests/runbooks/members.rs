@@ -43,6 +43,7 @@ fn the_lead_is_moved(cluster: &Cluster) {
     page.walk("handover", &At(cluster, 1), &[("NODE", NAMES[1])]);
     assert_eq!(cluster.leader_among(&ALL), 1);
     let request = written(cluster, 1);
+    cluster.caught_up(&ALL);
     assert!(page.says("unknown", &At(cluster, 2), &[("REQUEST", &request)]).contains("executed"));
     page.walk("over", &At(cluster, 2), &[]);
 }
@@ -137,8 +138,12 @@ fn a_clock_is_wrong(cluster: &mut Cluster) {
     });
     let looked = looked.expect("told");
     assert!(looked.contains("timedatectl"), "{looked}");
-    let ready = cluster.read(1, "/health/ready");
-    assert!(ready["reason"].as_str().is_some_and(|why| why.contains("so it does not lead")), "{ready}");
+    // It learns of that by its own health checks.
+    wait_for("the member to say so", SOON, || {
+        let ready = cluster.get(1, "/health/ready").ok().filter(|answer| answer.status == 200)?;
+        ready.body["reason"].as_str()?.contains("so it does not lead").then_some(())
+    })
+    .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.get(1, "/health/ready")));
     page.walk("machine", &At(cluster, 1), &[]);
     cluster.set_clock(1, "+0");
     wait_for("it to be right", SOON, || {
@@ -164,8 +169,10 @@ fn outcomes(cluster: &Cluster) {
     let mut page = Page::read("unknown-outcome");
     let (seen, never) = (written(cluster, 0), fresh().to_string());
     let words = [("REQUEST", seen.as_str()), ("OTHER", never.as_str())];
+    cluster.caught_up(&ALL);
     assert!(page.says("show", &At(cluster, 1), &words).contains("executed"));
-    assert!(page.says("void", &At(cluster, 1), &words).contains("void"));
+    // At the leader: the step reads what it has just written, which a follower may not have applied yet.
+    assert!(page.says("void", &At(cluster, 2), &words).contains("void"));
 }
 
 /// The fourth machine.
