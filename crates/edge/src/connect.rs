@@ -14,6 +14,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
     time::{Instant, timeout_at},
 };
+use types::manifest::RouteMode;
 
 /// Each backend of a route once: in turn those that are healthy or on trial, then the ejected ones.
 pub struct Candidates<'a> {
@@ -63,7 +64,9 @@ pub async fn to(shared: &Shared, deadline: Instant, route: &Route, target: &Targ
     if now >= deadline {
         return None;
     }
-    let error = match timeout_at(deadline.min(now + shared.config.connect_wait), dial(target.address)).await {
+    // On a TCP route the backend may speak first.
+    let sends = route.matches.mode() != RouteMode::Tcp;
+    let error = match timeout_at(deadline.min(now + shared.config.connect_wait), dial(target.address, sends)).await {
         Ok(Ok(stream)) => {
             if target.accepted() {
                 tracing::info!(instance = %target.counters.instance, address = %target.address, "backend re-admitted");
@@ -93,8 +96,11 @@ fn is_local(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| local.contains(&code))
 }
 
-async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
+async fn dial(address: SocketAddr, sends: bool) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_nodelay(true)?;
+    if sends {
+        socket2::SockRef::from(&socket).set_tcp_quickack(false)?;
+    }
     socket.connect(address).await
 }

@@ -29,7 +29,7 @@ use tokio::{
 };
 
 /// Several segments per system call, but small enough for the processor's cache.
-const BUFFER: usize = 64 << 10;
+const BUFFER: usize = 256 << 10;
 
 thread_local! {
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; BUFFER].into_boxed_slice());
