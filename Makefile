@@ -42,8 +42,8 @@ package: ## the Debian package, in target/debian (VERSION=n: as that version)
 package-test: setup ## install, upgrade, restart and remove that package under systemd
 	$(ROOT) scripts/package-test.sh
 
-demo: setup build ## deploy, break and repair everything on this machine; figures in target/demo/summary.json
-	$(ROOT) target/debug/demo-run
+demo: setup build ## deploy, break and repair everything on this machine; HOSTS=3: on three hosts; figures in target/demo/summary.json
+	$(ROOT) target/debug/demo-run $(if $(HOSTS),--hosts=$(HOSTS))
 
 test: setup build ## every test, on real processes, containers and network namespaces
 	$(TESTS) --workspace
@@ -65,7 +65,7 @@ bench: setup ## measure; writes target/bench/*.json and prints a table
 upgrade-test: setup build ## upgrade running clusters from the program of commit BASE=revision, while clients write
 	$(ROOT) scripts/upgrade-test.sh $(BASE)
 
-sim: ## SEEDS=n rounds of each kind in the simulator (FROM=n: from that seed; KIND=disk or cluster; ONLY=n,n: these troubles of one)
+sim: ## SEEDS=n rounds of each kind in the simulator (FROM=n: from that seed; KIND=disk, cluster or hosts; ONLY=n,n: these troubles of one)
 	SEEDS=$(SEEDS) $(CARGO) run --quiet -p holdfast-sim
 
 fuzz: ## SECONDS=n of each fuzz target (manifest, HTTP heads and bodies, ClientHello, certificates, log reader, events)
@@ -75,4 +75,4 @@ contract: setup build ## hold a server against docs/openapi.json with schemathes
 	scripts/contract.sh
 
 e2e: setup build ## only the tests that kill real processes
-	$(if $(NEXTEST),$(CARGO) nextest run --workspace -E 'package(holdfast) & test(/(^|::)fm_/)',RUST_TEST_THREADS=1 $(CARGO) test -p holdfast --test failure_model --test cluster --test operators)
+	$(if $(NEXTEST),$(CARGO) nextest run --workspace -E 'package(holdfast) & test(/(^|::)fm_/)',RUST_TEST_THREADS=1 $(CARGO) test -p holdfast --test failure_model --test cluster --test hosts --test operators)

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 work=$(mktemp -d /var/tmp/holdfast-guest.XXXXXX)
 trap 'rm -rf --one-file-system "$work"' EXIT
 root=$work/root
-mmdebstrap --quiet --variant=minbase --include=systemd-sysv,dbus,udev,runc,conmon,nftables,iproute2,tini,ca-certificates,linux-image-cloud-amd64,initramfs-tools \
+mmdebstrap --quiet --variant=minbase --include=systemd-sysv,dbus,udev,runc,conmon,nftables,iproute2,tini,wireguard-tools,wireguard-go,ca-certificates,linux-image-cloud-amd64,initramfs-tools \
     bookworm "$root"
 cp "$(scripts/package.sh)" "$root/root/holdfast.deb"
 layout=$root/root/image

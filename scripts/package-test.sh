@@ -14,7 +14,7 @@ umoci insert --image "$layout:web" /bin/busybox /busybox
 umoci config --image "$layout:web" --config.entrypoint /busybox --config.cmd httpd --config.cmd -f --config.cmd -p --config.cmd 8080
 root=$work/root
 mmdebstrap --quiet --variant=minbase \
-    --include=systemd-sysv,dbus,runc,conmon,nftables,iproute2,tini,ca-certificates,python3-minimal bookworm "$root"
+    --include=systemd-sysv,dbus,runc,conmon,nftables,iproute2,tini,ca-certificates,wireguard-tools,python3-minimal bookworm "$root"
 for version in 0.1.0~1 0.1.0~2; do
     cp "$(scripts/package.sh "$version")" "$root/root/$version.deb"
     export PROGRAM=${PROGRAM:-target/release/holdfast}
@@ -80,9 +80,32 @@ for act in 'apt-get install -y -q /root/0.1.0~2.deb' 'systemctl restart holdfast
     wait "$load"
     [ "$(instance)" = "$before" ] || { echo "the instance was restarted" >&2; exit 1; }
 done
+echo "== join"
+# Another cluster on this machine. The package's own has an app, so it is not turned off unasked.
+other='HOLDFAST_CONFIG=/root/other.toml holdfast'
+inside systemd-run -q -E HOLDFAST_CONFIG=/root/other.toml holdfast server --data-dir /root/other --listen 0.0.0.0:7170
+inside "until [ -e /root/other.toml ] && $other wait ready; do sleep 0.1; done"
+join() {
+    token=$(inside "$other nodes join-token" | grep -o 'hf_.*')
+    inside "holdfast join https://127.0.0.1:7170 --name two --token $token"
+}
+grep 'that has apps' <<<"$(join 2>&1)"
+inside systemctl is-active -q holdfast
 echo "== removal"
 inside apt-get remove -y -q holdfast | tail -n3
 [ "$(instance)" = "$before" ] || { echo "the instance has ended with the package" >&2; exit 1; }
 inside apt-get purge -y -q holdfast >/dev/null
 [ -z "$(instance)" ] && [ ! -e "$root/var/lib/holdfast" ] || { echo "something is left" >&2; exit 1; }
+echo "== join after a fresh installation"
+inside rm -r /root/.config/holdfast
+inside apt-get install -y -q /root/0.1.0~1.deb >/dev/null
+join
+inside '! systemctl is-active -q holdfast && [ -e /var/lib/holdfast/log ] && ! grep -r hf_ /etc/holdfast'
+inside "cd && $other apply -y --timeout 60s"
+before=$(instance)
+inside apt-get install -y -q /root/0.1.0~2.deb >/dev/null
+inside '! systemctl is-active -q holdfast && systemctl is-active -q holdfast-node && holdfast join'
+[ "$(instance)" = "$before" ] || { echo "the instance was restarted" >&2; exit 1; }
+inside apt-get purge -y -q holdfast >/dev/null
+[ -z "$(instance)" ] && [ ! -e "$root/etc/holdfast/node.toml" ] || { echo "something is left" >&2; exit 1; }
 echo "all of it holds"

@@ -1188,3 +1188,158 @@ tests:
       - eval_time: 14m
         alertname: HoldfastConfigClientsUnwell
         exp_alerts: []
+  - name: HoldfastNodeDown fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_nodes_down{instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastNodeDown
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "A node is offline: its instances are replaced where there is room, except unique ones."
+              runbook: docs/runbooks/host-lost.md
+  - name: HoldfastNodeDown is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_nodes_down{instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastNodeDown
+        exp_alerts: []
+  - name: HoldfastSuspicion fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="scheduler.suspicion", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastSuspicion
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              condition: scheduler.suspicion
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "Most nodes are silent at once: nothing is replaced until they return or are confirmed as lost."
+              runbook: docs/runbooks/nodes-silent.md
+  - name: HoldfastSuspicion is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="scheduler.suspicion", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastSuspicion
+        exp_alerts: []
+  - name: HoldfastOverlayPartition fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="overlay.partition", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastOverlayPartition
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              condition: overlay.partition
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "Nodes that reach the control plane cannot reach each other."
+              runbook: docs/runbooks/overlay-partition.md
+  - name: HoldfastOverlayPartition is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="overlay.partition", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastOverlayPartition
+        exp_alerts: []
+  - name: HoldfastDrainStuck fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="drain.stuck", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastDrainStuck
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              condition: drain.stuck
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "A drain cannot go on: its instances keep serving where they are."
+              runbook: docs/runbooks/drain-stuck.md
+  - name: HoldfastDrainStuck is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="drain.stuck", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastDrainStuck
+        exp_alerts: []
+  - name: HoldfastMoveLimit fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="scheduler.move_limit", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastMoveLimit
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              condition: scheduler.move_limit
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "Too many instances were moved in one hour: those of offline nodes are not replaced."
+              runbook: docs/runbooks/scheduler.md
+  - name: HoldfastMoveLimit is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="scheduler.move_limit", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastMoveLimit
+        exp_alerts: []
+  - name: HoldfastReconcilerRestarted fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="scheduler.restarted", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastReconcilerRestarted
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              condition: scheduler.restarted
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "A reconciler hung or panicked, and was restarted."
+              runbook: docs/runbooks/scheduler.md
+  - name: HoldfastReconcilerRestarted is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="scheduler.restarted", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastReconcilerRestarted
+        exp_alerts: []

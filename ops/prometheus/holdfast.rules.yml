@@ -268,6 +268,56 @@ groups:
         annotations:
           summary: "The firewall rules of instances on {{ $labels.instance }} cannot be loaded: they may be open to each other."
           runbook: docs/runbooks/firewall-down.md
+  - name: holdfast-scheduler
+    rules:
+      - alert: HoldfastNodeDown
+        expr: holdfast_nodes_down > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node is offline: its instances are replaced where there is room, except unique ones."
+          runbook: docs/runbooks/host-lost.md
+      - alert: HoldfastSuspicion
+        expr: 'holdfast_alert_raised{condition="scheduler.suspicion"} == 1'
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Most nodes are silent at once: nothing is replaced until they return or are confirmed as lost."
+          runbook: docs/runbooks/nodes-silent.md
+      - alert: HoldfastOverlayPartition
+        expr: 'holdfast_alert_raised{condition="overlay.partition"} == 1'
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Nodes that reach the control plane cannot reach each other."
+          runbook: docs/runbooks/overlay-partition.md
+      - alert: HoldfastDrainStuck
+        expr: 'holdfast_alert_raised{condition="drain.stuck"} == 1'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A drain cannot go on: its instances keep serving where they are."
+          runbook: docs/runbooks/drain-stuck.md
+      - alert: HoldfastMoveLimit
+        expr: 'holdfast_alert_raised{condition="scheduler.move_limit"} == 1'
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Too many instances were moved in one hour: those of offline nodes are not replaced."
+          runbook: docs/runbooks/scheduler.md
+      - alert: HoldfastReconcilerRestarted
+        expr: 'holdfast_alert_raised{condition="scheduler.restarted"} == 1'
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A reconciler hung or panicked, and was restarted."
+          runbook: docs/runbooks/scheduler.md
   - name: holdfast-configuration
     rules:
       - alert: HoldfastPublishedUnreviewed

@@ -27,6 +27,7 @@ pub use config::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT};
 pub use host::{Edges, Host, HostError, Secret, Wanted};
 pub use issuer::Issuer;
 pub use read::{Certificate, ReadError, check_upload};
+pub use resolve::addresses as resolve;
 
 /// A random number from the system.
 fn random() -> u64 {

@@ -9,7 +9,7 @@ use types::{HostName, limits};
 const NO_ADDRESS: [&str; 4] = ["not known", "No address", "does not resolve", "no usable address"];
 
 /// Sorted addresses; none if DNS says that there are none. `None` if it gives no answer.
-pub(crate) async fn addresses(host: &HostName, server: Option<SocketAddr>) -> Option<Vec<IpAddr>> {
+pub async fn addresses(host: &HostName, server: Option<SocketAddr>) -> Option<Vec<IpAddr>> {
     let lookup = async {
         match server {
             Some(server) => {

@@ -59,5 +59,6 @@ pub(crate) fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
         instances: numbers.iter().map(planned).collect(),
         allowed: BTreeMap::new(),
         kept_images: BTreeSet::new(),
+        remote: Default::default(),
     }
 }

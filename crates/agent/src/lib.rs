@@ -22,6 +22,7 @@ mod live;
 mod logs;
 mod metrics;
 mod network;
+mod overlay;
 mod probe;
 mod process;
 mod runtime;
@@ -39,8 +40,9 @@ pub use host::{
 pub use logs::{Receiver, UnknownReceiver};
 pub use network::{
     firewall::is_firewalled,
-    ipam::{RangeError, address_overlap},
+    ipam::{RangeError, address_overlap, host_networks},
     outbound_check::{Outward, outward},
     relay::relay,
 };
+pub use overlay::{Overlay, OverlayConfig};
 pub use state::{journal::JournalError, plan_store::OpenError};

@@ -28,7 +28,7 @@ pub struct ChannelRequest {
     pub kind: ChannelKind,
     /// The URL that messages are sent to. It is stored encrypted and never shown again.
     pub secret_url: SecretText,
-    /// What it reports: `deploy.failed`, `backup.failed`, `node.offline`, `certificate.expiring`.
+    /// The alerts that it reports, such as `deploy.failed` and `node.offline`.
     pub alerts: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ pub struct ChannelRow {
 pub struct ChannelMessage {
     /// The number of the event. A repeated message has the same.
     pub event: EventId,
-    /// `deploy.failed`, `backup.failed`, `node.offline`, `certificate.expiring`, or `test`.
+    /// The alert, such as `deploy.failed` or `node.offline`; or `test`.
     pub alert: String,
     /// When it happened, in milliseconds since 1970.
     pub at: Timestamp,

@@ -89,6 +89,22 @@ pub struct Explanation {
     pub summary: String,
     /// One line per subject.
     pub lines: Vec<ExplanationLine>,
+    /// For each process, node by node: what runs there, and whether the node can take another instance.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub placement: Vec<PlacementRow>,
+}
+
+/// One node as a place for one process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PlacementRow {
+    /// The process.
+    pub process: Name,
+    /// The node.
+    pub node: Name,
+    /// The instances of the process on the node.
+    pub instances: Vec<types::InstanceId>,
+    /// How the node matches the rules of the process, and why it can or cannot take another instance.
+    pub why: String,
 }
 
 /// The desired and actual state of one subject, and why they differ.

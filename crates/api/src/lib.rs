@@ -23,6 +23,7 @@ mod confirmation;
 mod deploys;
 mod diff;
 pub mod display;
+mod dns;
 mod environments;
 mod events;
 pub mod exact_json;
@@ -34,6 +35,7 @@ mod node_client;
 mod node_server_selector;
 mod nodes;
 pub mod operation;
+mod overlay;
 pub mod pagination;
 mod problem;
 mod registries;
@@ -90,17 +92,19 @@ pub use deploys::{
     DeployRequest, DeployRow, DeployState, FailedInstance, ReleaseRow, RestartRequest, RollbackRequest,
     ScaleRequest,
 };
-pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, ProcessStatus};
+pub use dns::{DnsEdge, DnsName, DnsStatus, TestConnection};
+pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
 pub use instances::InstanceRow;
 pub use logs::{LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery};
 pub use node_client::NodeClient;
 pub use nodes::{
-    EnrolRequest, Enrolled, JoinTokenRequest, LeaseAnswer, NodeMessage, NodeRow, NodeStreamQuery,
-    ReportAnswer, ReportRequest,
+    DrainStatus, EnrolRequest, Enrolled, JoinTokenRequest, LeaseAnswer, NodeMessage, NodeRow, NodeSettings,
+    NodeStreamQuery, ReportAnswer, ReportRequest,
 };
 pub use operation::declarations as routes;
+pub use overlay::{Link, OverlayReport};
 pub use problem::{Code, Outcome, Problem};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};
 pub use requests::{RequestState, RequestVerdict};

@@ -13,7 +13,7 @@ use std::{
     net::Ipv6Addr,
 };
 use types::{
-    DurationMs, Epoch, EventId, Generation, InstanceId, Name, NodeId, Timestamp,
+    DurationMs, Epoch, EventId, Generation, InstanceId, Labels, Name, NodeId, Timestamp,
     history::Held,
     plan::{Capacity, NodePlan, NodeRole, Reason, Transition},
 };
@@ -47,6 +47,69 @@ pub struct NodeRow {
     /// Why it gets no plans: it holds a plan that this log did not produce.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apart: Option<String>,
+    /// Why its instances are not replaced though it is offline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<String>,
+    /// The UDP address of its WireGuard interface. Absent without an overlay network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub endpoint: Option<std::net::SocketAddr>,
+    /// Its WireGuard public key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_key: Option<String>,
+    /// Why its tunnel could not be set up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlay_error: Option<String>,
+    /// Its links to other hosts, the worst first. With many hosts only the first ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<crate::Link>,
+    /// Its labels. The label `zone` names its zone.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub labels: Labels,
+    /// How many instances it has of each process, as `app/env/process`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub instances: BTreeMap<String, u32>,
+    /// The progress of its drain, while it is draining.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainStatus>,
+}
+
+/// The progress of a drain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DrainStatus {
+    /// Instances that have not stopped yet. The drain is finished at 0.
+    pub left: u32,
+    /// How many instances move at a time.
+    pub parallel: u32,
+    /// Why it is stuck; empty if it is not.
+    pub stuck: Vec<String>,
+}
+
+impl std::fmt::Display for DrainStatus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match (self.left, self.stuck.as_slice()) {
+            (0, _) => f.write_str("drain finished: no instances left"),
+            (left, []) => write!(f, "draining: {left} left, at most {} at a time", self.parallel),
+            (left, stuck) => write!(f, "drain stuck with {left} left: {}", stuck.join("; ")),
+        }
+    }
+}
+
+/// Change the labels or the drain limit of a node. What is left out stays.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NodeSettings {
+    /// Labels to set.
+    #[serde(default)]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub labels: Labels,
+    /// Labels to remove.
+    #[serde(default)]
+    pub remove_labels: Vec<Name>,
+    /// How many instances move at a time when the node is drained.
+    #[serde(default)]
+    pub drain_parallel: Option<u32>,
 }
 
 /// Create a join token. The response's `result.secret` enrols one node, once.
@@ -69,6 +132,18 @@ pub struct EnrolRequest {
     pub roles: Vec<NodeRole>,
     /// Its capacity for instances.
     pub capacity: Capacity,
+    /// Its labels. The label `zone` names its zone.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub labels: Labels,
+    /// The networks that the host uses, each with its interface. The cluster's ranges must not overlap with them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<BTreeMap<String, String>>)]
+    pub host_networks: Option<BTreeMap<types::network::IpPrefix, String>>,
+    /// The credential that the node has made for itself: `hf_` and 64 random hexadecimal digits. With it, an enrolment
+    /// whose answer was lost can be repeated. By default the server makes one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential: Option<String>,
 }
 
 /// A node's identity. The credential is returned only once; the node stores it on disk.
@@ -161,11 +236,32 @@ pub struct ReportAnswer {
     pub accepted: BTreeMap<InstanceId, u64>,
 }
 
+impl NodeRow {
+    /// Its roles that have sent no heartbeat to this server yet.
+    pub fn silent_roles(&self) -> impl Iterator<Item = NodeRole> {
+        self.roles.iter().copied().filter(|role| match role {
+            NodeRole::Agent => self.acknowledged.is_none(),
+            NodeRole::Edge => self.edge_acknowledged.is_none(),
+        })
+    }
+
+    /// Whether its lease is over, so that what it has reported is outdated.
+    pub fn is_offline(&self) -> bool {
+        matches!(self.state.as_str(), "offline" | "lost")
+    }
+
+    /// Whether it is active, and all its roles run.
+    pub fn is_ready(&self) -> bool {
+        self.state == "active" && self.apart.is_none() && self.silent_roles().next().is_none()
+    }
+}
+
 impl Listed for NodeRow {
     const EMPTY: &'static str = "no nodes yet; create a join token with: holdfast nodes join-token";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Node", |node, _| Cell::text(&node.name)),
         ("State", |node, _| Cell::text(&node.state)),
+        ("Ready", |node, _| Cell::text(if node.is_ready() { "ready" } else { "no" })),
         ("Roles", |node, _| {
             let role = |role: &NodeRole| match role {
                 NodeRole::Agent => "agent",
@@ -175,11 +271,18 @@ impl Listed for NodeRow {
         }),
         ("Memory", |node, _| Cell::text(format!("{}/{}", node.used.memory, node.capacity.memory))),
         ("CPU", |node, _| Cell::text(format!("{}/{}", node.used.cpu, node.capacity.cpu))),
+        ("Links", |node, _| {
+            let up = node.links.iter().filter(|link| link.is_up()).count();
+            Cell::maybe((!node.links.is_empty()).then(|| format!("{up}/{}", node.links.len())))
+        }),
         ("Last seen", |node, _| node.last_seen.map_or(Cell::text("never"), Cell::Ago)),
         ("Plan", |node, _| Cell::text(node.generation)),
         ("Agent has", |node, _| Cell::maybe(node.acknowledged)),
         ("Edge has", |node, _| Cell::maybe(node.edge_acknowledged)),
         ("Pressure", |node, _| Cell::maybe(node.pressure)),
+        ("Labels", |node, _| {
+            Cell::maybe(Some(types::labels_text(&node.labels)).filter(|text| !text.is_empty()))
+        }),
         ("Id", |node, _| Cell::id(node.id)),
     ];
 }

@@ -190,12 +190,24 @@ proptest! {
             address: seed.address(), since: Timestamp::from_ms(seed.n),
             secrets: Some(3), notes: vec![seed.text.clone()],
         });
+    }
+
+    #[test]
+    fn nodes_explanations_and_logs_read_back(seed in seeds()) {
         same(NodeRow {
+            held: None,
             id: NodeId::from_u128(seed.bits), name: seed.name.clone(), state: seed.text.clone(),
             roles: vec![NodeRole::Agent, NodeRole::Edge], capacity: seed.capacity(), used: seed.capacity(),
             last_seen: seed.maybe(Timestamp::from_ms(seed.n)), generation: Generation::new(seed.n),
             acknowledged: seed.maybe(Generation::new(seed.n)), edge_acknowledged: None,
             pressure: seed.maybe(Reason::DiskFull), apart: seed.maybe(seed.text.clone()),
+            endpoint: None, public_key: seed.maybe(seed.text.clone()), overlay_error: None,
+            links: vec![holdfast_api::Link {
+                peer: seed.name.clone(), round_trip_us: seed.maybe(seed.n), loss_percent: 5, mtu: Some(1420), error: None,
+            }],
+            instances: [(seed.text.clone(), seed.small())].into(),
+            labels: [types::parse_label("zone=a").expect("a label")].into(),
+            drain: seed.maybe(DrainStatus { left: 1, parallel: 4, stuck: vec![seed.text.clone()] }),
         });
         same(NodeImages {
             node: seed.name.clone(), disk: ByteSize::from_bytes(seed.n), unused: ByteSize::from_bytes(1),
@@ -206,6 +218,10 @@ proptest! {
             }],
         });
         same(Explanation {
+            placement: vec![PlacementRow {
+                process: seed.name.clone(), node: seed.name.clone(),
+                instances: vec![InstanceId::from_u128(seed.bits)], why: seed.text.clone(),
+            }],
             summary: seed.text.clone(),
             lines: vec![ExplanationLine {
                 subject: seed.text.clone(), desired: seed.text.clone(), actual: seed.text.clone(),
@@ -287,8 +303,9 @@ proptest! {
     fn what_nodes_say_reads_back(seed in seeds()) {
         same(JoinTokenRequest { expires_in: DurationMs::from_ms(seed.n) });
         same(EnrolRequest {
+            host_networks: None,
             join_token: seed.text.clone(), name: seed.name.clone(), roles: vec![NodeRole::Edge],
-            capacity: seed.capacity(),
+            capacity: seed.capacity(), labels: Default::default(), credential: seed.maybe(seed.text.clone()),
         });
         same(Enrolled {
             node: NodeId::from_u128(seed.bits), credential: seed.text.clone(), cluster: seed.text.clone(),

@@ -26,6 +26,8 @@ const MERGED: [&str; 4] = ["bin", "sbin", "lib", "lib64"];
 /// Directories that no program needs.
 const LEFT_OUT: [&str; 5] =
     ["/usr/share/doc/", "/usr/share/man/", "/usr/share/locale/", "/usr/share/info/", "/usr/share/lintian/"];
+/// Parts of the paths of large files that no program needs: PostgreSQL's optional JIT compiler, and sources of locales.
+const OPTIONAL: [&str; 5] = ["/libLLVM", "/libz3", "/llvmjit", "/lib/bitcode/", "/usr/share/i18n/"];
 /// Files made by the installation that belong to no package: users, alternatives, certificates.
 const LEFT_BEHIND: [&str; 5] = [
     "/etc/passwd",
@@ -82,7 +84,8 @@ impl Debian<'_> {
                 .iter()
                 .any(|name| path[1..].strip_prefix(name).is_some_and(|rest| rest.starts_with('/')));
             let is_root = MERGED.contains(&&path[1..]);
-            if !is_root && !LEFT_OUT.iter().any(|left| path.starts_with(left)) {
+            let is_optional = OPTIONAL.iter().any(|part| path.contains(part));
+            if !is_root && !is_optional && !LEFT_OUT.iter().any(|left| path.starts_with(left)) {
                 files.insert(if merged { format!("/usr{path}") } else { path.to_owned() });
             }
         }

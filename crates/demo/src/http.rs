@@ -20,6 +20,9 @@ use tokio_rustls::{
     },
 };
 
+/// The `Host` header of requests without TLS.
+pub(crate) const PLAIN_HOST: &str = "plain.example";
+
 /// The destination of requests.
 #[derive(Clone)]
 pub struct Target {
@@ -64,7 +67,7 @@ impl Target {
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
         let (stream, host, certificate): (Box<dyn Stream>, _, _) = match &self.tls {
-            None => (Box::new(stream), "demo".to_owned(), None),
+            None => (Box::new(stream), PLAIN_HOST.to_owned(), None),
             Some((name, connector)) => {
                 let stream = connector.connect(name.clone(), stream).await?;
                 let leaf =

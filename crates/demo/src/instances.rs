@@ -57,7 +57,7 @@ fn shims(agent: &Path) -> Vec<(String, Stamp)> {
     pids().into_iter().filter_map(|pid| Some((instance_of(pid)?, Stamp::of(pid)?))).collect()
 }
 
-fn pids() -> Vec<u32> {
+pub(crate) fn pids() -> Vec<u32> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let mut all: Vec<u32> =
         entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
@@ -66,7 +66,7 @@ fn pids() -> Vec<u32> {
 }
 
 /// The parent of every process.
-fn parents() -> BTreeMap<u32, u32> {
+pub(crate) fn parents() -> BTreeMap<u32, u32> {
     let parent = |pid: u32| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         stat[stat.rfind(')')? + 2..].split(' ').nth(1)?.parse().ok()
@@ -82,7 +82,7 @@ fn descendants(parents: &BTreeMap<u32, u32>, root: u32) -> Vec<Stamp> {
 }
 
 /// Every process below `root`.
-fn family(parents: &BTreeMap<u32, u32>, root: u32) -> Vec<Stamp> {
+pub(crate) fn family(parents: &BTreeMap<u32, u32>, root: u32) -> Vec<Stamp> {
     let mut family = vec![root];
     let mut at = 0;
     while at < family.len() {

@@ -1,8 +1,8 @@
 //! Runs a complete Holdfast on one machine, for the demo and for tests with failures.
 //!
 //! It contains processes with log and pid files ([`Process`]), a server, an agent and an edge on free loopback ports
-//! ([`Platform`]), images ([`image`]), a registry ([`Registry`]), and clients with continuous load ([`Load`]). It uses only
-//! the `holdfast` program, as users do, and none of its crates.
+//! ([`Platform`]), images ([`image`]), a registry ([`Registry`]), and clients with continuous load ([`Load`]). [`Hosts`] are
+//! several machines in network namespaces ([`net`]). It uses only the `holdfast` program, as users do, and none of its crates.
 //!
 //! Processes are signalled by their id, after a check of their start time, so that no other process is hit.
 
@@ -47,13 +47,25 @@ pub use load::{Load, Routes, Tally};
 mod platform;
 pub use platform::{Cli, Platform, Role};
 
+pub mod net;
+
+mod hosts;
+pub use hosts::{Hosts, Site, Traffic};
+
 mod instances;
 pub use instances::{Running, clear_host, table_of};
 
 /// The error of this crate: a message.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(pub String);
+
+/// As it is displayed, because tests print it this way and it can have many lines.
+impl std::fmt::Debug for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
 
 impl Failure {
     /// A message about an action and its error.

@@ -48,8 +48,38 @@ pub struct Tally {
     pub reasons: BTreeMap<String, u64>,
     /// The number of answers by version of the app.
     pub versions: BTreeMap<String, u64>,
+    /// The number of answers by host name of the instance.
+    pub hosts: BTreeMap<String, u64>,
     /// The duration of the slowest successful request.
     pub slowest: Duration,
+    /// When each failed request began.
+    pub failed_at: Vec<Instant>,
+}
+
+impl Tally {
+    /// The number of answers from an instance, whose host name ends as its id does.
+    pub fn answers_from(&self, instance: &str) -> u64 {
+        let id = instance.to_ascii_lowercase();
+        let is_it = |host: &str| host.rsplit('-').next().is_some_and(|end| id.ends_with(end));
+        self.hosts.iter().filter(|(host, _)| is_it(host)).map(|(_, count)| count).sum()
+    }
+}
+
+impl std::iter::Sum for Tally {
+    fn sum<I: Iterator<Item = Self>>(tallies: I) -> Self {
+        let mut all = Self::default();
+        for tally in tallies {
+            all.requests += tally.requests;
+            all.failed += tally.failed;
+            all.slowest = all.slowest.max(tally.slowest);
+            all.failed_at.extend(tally.failed_at);
+            let sums = [&mut all.reasons, &mut all.versions, &mut all.hosts];
+            for (sum, counts) in sums.into_iter().zip([tally.reasons, tally.versions, tally.hosts]) {
+                counts.into_iter().for_each(|(key, count)| *sum.entry(key).or_default() += count);
+            }
+        }
+        all
+    }
 }
 
 /// How long a client uses its connections.
@@ -124,6 +154,22 @@ impl Load {
             groups.push(group("new https", https, Style::New, 2, 40));
             groups.push(group("lasting https", https, Style::Lasting, 4, 20));
         }
+        Self::of(groups)
+    }
+
+    /// A light load on one page: for each named target, a client with new connections and one with a pooled connection.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn light(targets: &[(&'static str, Target)], path: &'static str, every: Duration) -> Outcome<Self> {
+        let groups = targets.iter().flat_map(|(name, target)| {
+            let group = |style| ClientGroup { name, path, target: target.clone(), style, clients: 1, every };
+            [Style::New, Style::Pooled].map(group)
+        });
+        Self::of(groups.collect())
+    }
+
+    fn of(groups: Vec<ClientGroup>) -> Outcome<Self> {
         let clients = groups.iter().map(|group| group.clients).sum();
         let shared = Arc::new(Shared {
             tally: Mutex::default(),
@@ -210,7 +256,7 @@ async fn run_one(shared: Arc<Shared>, place: usize, group: Arc<ClientGroup>) {
                 Err(io::Error::from(io::ErrorKind::TimedOut))
             }
         };
-        shared.count(group.name, start.elapsed(), &result);
+        shared.count(group.name, start, &result);
         shared.done[place].fetch_add(1, SeqCst);
     }
 }
@@ -230,14 +276,15 @@ async fn request(group: &ClientGroup, connection: &mut Option<Connection>) -> io
 }
 
 impl Shared {
-    fn count(&self, client: &str, took: Duration, result: &io::Result<Answer>) {
+    fn count(&self, client: &str, start: Instant, result: &io::Result<Answer>) {
         let mut tally = self.tally.lock();
         tally.requests += 1;
         let reason = match result {
             Ok(answer) => match version(answer) {
                 Some(version) => {
                     *tally.versions.entry(version).or_default() += 1;
-                    tally.slowest = tally.slowest.max(took);
+                    *tally.hosts.entry(host(answer)).or_default() += 1;
+                    tally.slowest = tally.slowest.max(start.elapsed());
                     return;
                 }
                 None => {
@@ -248,6 +295,7 @@ impl Shared {
             Err(error) => error.to_string(),
         };
         tally.failed += 1;
+        tally.failed_at.push(start);
         *tally.reasons.entry(format!("{client}: {reason}")).or_default() += 1;
     }
 }
@@ -257,4 +305,10 @@ fn version(answer: &Answer) -> Option<String> {
     let text = std::str::from_utf8(&answer.body).ok()?;
     let version = text.strip_prefix("version=")?.split(' ').next()?;
     (answer.status == 200).then(|| version.to_owned())
+}
+
+/// The host name in an answer of the demo app.
+fn host(answer: &Answer) -> String {
+    let text = String::from_utf8_lossy(&answer.body);
+    text.split_whitespace().find_map(|word| word.strip_prefix("host=")).unwrap_or("unknown").to_owned()
 }

@@ -53,6 +53,28 @@ pub struct Cli {
 }
 
 impl Cli {
+    /// Runs a command with `input` as its standard input.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub fn run(command: &mut Command, input: &str) -> Outcome<Self> {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let ran = command.spawn().and_then(|mut child| {
+            if let Some(mut stdin) = child.stdin.take() {
+                // This fails if the command does not read its input.
+                stdin.write_all(input.as_bytes()).ok();
+            }
+            child.wait_with_output()
+        });
+        let output = ran.map_err(|error| Failure::new(format!("run {command:?}"), error))?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Ok(Self {
+            code: output.status.code().unwrap_or(-1),
+            stdout: text(&output.stdout),
+            stderr: text(&output.stderr),
+        })
+    }
+
     /// Parses the output as JSON.
     ///
     /// # Errors
@@ -226,6 +248,8 @@ impl Platform {
             .args(["server", "--listen", &format!("127.0.0.1:{}", self.api), "--data-dir"])
             .arg(self.data(Role::Server))
             .args(&self.server_flags)
+            // Its one host is stopped for a while on purpose, often on a busy machine.
+            .env("HOLDFAST_NODE_LEASE", "30s")
             .env("HOLDFAST_KILL_AT", self.stops_at());
         if !self.server_flags.iter().any(|flag| flag.starts_with("--acme-directory")) {
             command.args(["--acme-directory", "off"]);
@@ -344,21 +368,7 @@ impl Platform {
     pub fn cli_as(&self, who: &str, arguments: &[&str], input: &str) -> Outcome<Cli> {
         let mut command = self.command();
         command.env("HOLDFAST_CONFIG", self.context_of(who)).args(arguments).args(["--server", &self.url()]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let ran = command.spawn().and_then(|mut child| {
-            if let Some(mut stdin) = child.stdin.take() {
-                // This fails if the command does not read its input.
-                stdin.write_all(input.as_bytes()).ok();
-            }
-            child.wait_with_output()
-        });
-        let output = ran.map_err(|error| Failure::new(format!("run {command:?}"), error))?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(Cli {
-            code: output.status.code().unwrap_or(-1),
-            stdout: text(&output.stdout),
-            stderr: text(&output.stderr),
-        })
+        Cli::run(&mut command, input)
     }
 
     /// Writes a manifest and applies it.

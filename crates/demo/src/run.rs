@@ -2,8 +2,9 @@
 //!
 //! Its files are in `target/demo`, and it uses free loopback ports. At the end it stops everything, also after an error or
 //! Ctrl-C, unless it was started with `--keep`. Leftovers of a killed run are removed by the next one. `DEMO_OUTAGE_S` extends
-//! the outage of the server.
+//! the outage of the server. With `--hosts=3` it runs three hosts in network namespaces instead.
 
+mod many_hosts;
 mod scenario;
 mod summary;
 
@@ -22,7 +23,14 @@ const OUTAGE_S: u64 = 20;
 fn main() -> ExitCode {
     interrupt_on_signals();
     let keep = std::env::args().skip(1).any(|argument| argument == "--keep");
-    match run(keep) {
+    let hosts = std::env::args().find_map(|argument| argument.strip_prefix("--hosts=").map(str::to_owned));
+    let result = match (hosts.as_deref(), keep) {
+        (None | Some("1"), _) => run(keep),
+        (Some("3"), false) => run_on_hosts(),
+        (Some("3"), true) => Err(Failure("--keep works only with one host".into())),
+        (Some(other), _) => Err(Failure(format!("the demo runs on 1 or 3 hosts, not on {other}"))),
+    };
+    match result {
         Ok(complaints) if complaints.is_empty() => {
             println!("\nthe demo holds");
             ExitCode::SUCCESS
@@ -45,15 +53,22 @@ fn run(keep: bool) -> Outcome<Vec<String>> {
     let outage = std::env::var("DEMO_OUTAGE_S").ok().and_then(|text| text.parse().ok()).unwrap_or(OUTAGE_S);
     let mut scenario = Scenario::prepare(&binary, &dir, Duration::from_secs(outage.max(OUTAGE_S)))?;
     let result = scenario.run();
-    scenario.summary.total_s = (start.elapsed().as_secs_f64() * 10.0).round() / 10.0;
-    scenario.summary.write(&dir.join("summary.json"))?;
-    scenario.summary.print(start.elapsed());
-    println!("figures: {}", dir.join("summary.json").display());
+    scenario.summary.finish(&dir, start.elapsed())?;
     if let Err(failure) = result {
         scenario.platform.stop()?;
         return Err(failure);
     }
     finish(scenario, keep, &dir)
+}
+
+fn run_on_hosts() -> Outcome<Vec<String>> {
+    let start = Instant::now();
+    let (binary, dir) = places()?;
+    clear(&dir)?;
+    let mut scenario = many_hosts::Scenario::prepare(&binary, &dir)?;
+    let result = scenario.run();
+    scenario.summary.finish(&dir, start.elapsed())?;
+    result.map(|()| scenario.summary.complaints())
 }
 
 fn finish(mut scenario: Scenario, keep: bool, dir: &Path) -> Outcome<Vec<String>> {

@@ -3,7 +3,7 @@
 
 mod configuration;
 mod https;
-mod neighbours;
+pub mod neighbours;
 
 use crate::summary::{ENOUGH, Summary};
 use configuration::Given;
@@ -40,7 +40,7 @@ pub struct Scenario {
     _outside: Outside,
 }
 
-fn say(line: &str) {
+pub fn say(line: &str) {
     println!("\n── {line}");
 }
 
@@ -314,16 +314,7 @@ impl Scenario {
         self.platform.start_server()?;
         self.converged()?;
         let rebuilt = self.platform.cli(&["views", "rebuild", "--json"])?.executed()?.json()?;
-        let rows = rebuilt.as_array().cloned().unwrap_or_else(|| vec![rebuilt.clone()]);
-        for row in &rows {
-            println!(
-                "   {} {} {}",
-                row["name"],
-                row["after"],
-                if row["equal"] == true { "equal" } else { "DIFFERS" }
-            );
-        }
-        self.summary.fingerprints_equal = !rows.is_empty() && rows.iter().all(|row| row["equal"] == true);
+        self.summary.add_views(&rebuilt);
         self.record("server back, views rebuilt", 0, "reading the log again touches nothing that serves")
     }
 
@@ -344,6 +335,6 @@ impl Scenario {
     }
 }
 
-fn indent(text: &str) -> String {
+pub fn indent(text: &str) -> String {
     text.trim_end().lines().map(|line| format!("   {line}")).collect::<Vec<_>>().join("\n")
 }

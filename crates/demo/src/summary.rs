@@ -7,6 +7,9 @@ use std::{fs, path::Path, time::Duration};
 /// The minimum number of requests of a complete run.
 pub const ENOUGH: u64 = 50_000;
 
+/// The same with several hosts, whose load is lighter.
+const ENOUGH_WITH_HOSTS: u64 = 10_000;
+
 /// The results of one phase.
 #[derive(Debug, Serialize)]
 pub struct Phase {
@@ -39,7 +42,14 @@ pub struct Summary {
     /// Milliseconds from the start of agent and edge after the power failure to an answer on every route.
     pub cold_start_ms: u64,
     /// Milliseconds from the start of `holdfast config publish` to the new value in an answer of every instance.
-    pub config_seen_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub config_seen_ms: Option<u64>,
+    /// With several hosts: milliseconds from the start of `holdfast join` until the node is ready and linked, at most.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub join_ms: Option<u64>,
+    /// With several hosts: milliseconds from the death of one until all replicas answer through each edge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full_strength_ms: Option<u64>,
     /// Whether every view was the same after it was rebuilt from the log.
     pub fingerprints_equal: bool,
     /// The duration of the run in seconds, without the build.
@@ -65,6 +75,28 @@ impl Summary {
         self.phases.push(phase);
     }
 
+    /// Prints and records the output of `holdfast views rebuild --json`.
+    pub fn add_views(&mut self, rebuilt: &serde_json::Value) {
+        let rows = rebuilt.as_array().cloned().unwrap_or_else(|| vec![rebuilt.clone()]);
+        for row in &rows {
+            let verdict = if row["equal"] == true { "equal" } else { "DIFFERS" };
+            println!("   {} {} {verdict}", row["name"], row["after"]);
+        }
+        self.fingerprints_equal = !rows.is_empty() && rows.iter().all(|row| row["equal"] == true);
+    }
+
+    /// Writes the file, and prints the table.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn finish(&mut self, dir: &Path, total: Duration) -> Outcome {
+        self.total_s = (total.as_secs_f64() * 10.0).round() / 10.0;
+        self.write(&dir.join("summary.json"))?;
+        self.print(total);
+        println!("figures: {}", dir.join("summary.json").display());
+        Ok(())
+    }
+
     /// The number of all requests.
     pub fn requests(&self) -> u64 {
         self.phases.iter().map(|phase| phase.requests).sum()
@@ -78,8 +110,9 @@ impl Summary {
             .filter(|phase| !phase.kept())
             .map(|phase| format!("{}: {} failed, {} allowed", phase.name, phase.failed, phase.allowed))
             .collect();
-        if self.requests() < ENOUGH {
-            found.push(format!("only {} requests in all; wanted {ENOUGH}", self.requests()));
+        let enough = if self.join_ms.is_some() { ENOUGH_WITH_HOSTS } else { ENOUGH };
+        if self.requests() < enough {
+            found.push(format!("only {} requests in all; wanted {enough}", self.requests()));
         }
         if !self.fingerprints_equal {
             found.push("a rebuilt view differs from the live one".into());
@@ -87,18 +120,13 @@ impl Summary {
         found
     }
 
-    /// Writes the file.
-    ///
-    /// # Errors
-    /// It cannot be written.
-    pub fn write(&self, path: &Path) -> Outcome {
+    fn write(&self, path: &Path) -> Outcome {
         let text =
             serde_json::to_string_pretty(self).map_err(|error| Failure::new("write figures", error))?;
         fs::write(path, text + "\n").map_err(|error| Failure::new(format!("write {}", path.display()), error))
     }
 
-    /// Prints the table.
-    pub fn print(&self, total: Duration) {
+    fn print(&self, total: Duration) {
         println!("\n{:<44} {:>9} {:>7} {:>8}", "phase", "requests", "failed", "allowed");
         for phase in &self.phases {
             let mark = if phase.kept() { "" } else { "  BROKEN" };
@@ -110,7 +138,15 @@ impl Summary {
         println!("{:<44} {:>9}", "all", self.requests());
         println!("first answer on every route after apply      {} ms", self.ready_ms);
         println!("every route again after the power cut        {} ms", self.cold_start_ms);
-        println!("a published value in every running instance  {} ms", self.config_seen_ms);
+        for (what, ms) in [
+            ("a published value in every running instance", self.config_seen_ms),
+            ("a host is ready after join", self.join_ms),
+            ("full strength after the death of a host", self.full_strength_ms),
+        ] {
+            if let Some(ms) = ms {
+                println!("{what:<44} {ms} ms");
+            }
+        }
         println!("rebuilt views equal                          {}", self.fingerprints_equal);
         println!("total                                        {:.1} s", total.as_secs_f64());
     }

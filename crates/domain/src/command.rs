@@ -3,8 +3,8 @@
 use crate::{
     apps::AppCommand, backups::BackupNote, certificates::CertificateCommand, cluster::ClusterCommand,
     config::ConfigCommand, deploys::DeployCommand, event::Actor, instances::InstanceCommand,
-    nodes::NodeCommand, registries::RegistryCommand, requests::RequestCommand, secrets::SecretsCommand,
-    tokens::TokenCommand, users::UserCommand, webhooks::WebhookCommand,
+    nodes::NodeCommand, registries::RegistryCommand, requests::RequestCommand, scheduler::SchedulerCommand,
+    secrets::SecretsCommand, tokens::TokenCommand, users::UserCommand, webhooks::WebhookCommand,
 };
 use types::{EventId, RequestId, Timestamp};
 
@@ -21,8 +21,10 @@ pub enum Command {
     Deploy(DeployCommand),
     Instance(InstanceCommand),
     Node(NodeCommand),
+    Overlay(crate::overlay::OverlayCommand),
     Registry(RegistryCommand),
     Request(RequestCommand),
+    Scheduler(SchedulerCommand),
     Secrets(SecretsCommand),
     Token(TokenCommand),
     User(UserCommand),

@@ -13,6 +13,7 @@ use crate::{
     nodes::NodeHealth,
     registries::RegistryEvent,
     requests::Verdict,
+    scheduler::SchedulerEvent,
     secrets::SecretEvent,
     state::{Holder, Identity, Taken},
     webhooks::WebhookEvent,
@@ -20,9 +21,10 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, net::Ipv6Addr};
 use types::{
-    AppId, ChangeId, DeployId, EnvId, Epoch, EventId, InstanceId, Name, NamespaceId, NodeId, OrgId, PersonId,
-    ReleaseId, RequestId, RouteId, Timestamp, TokenId, WebhookId,
+    AppId, ChangeId, DeployId, EnvId, Epoch, EventId, InstanceId, Labels, Name, NamespaceId, NodeId, OrgId,
+    PersonId, ReleaseId, RequestId, RouteId, Timestamp, TokenId, WebhookId,
     manifest::{HttpOptions, Manifest, ProxyProtocol},
+    network::{IpPrefix, Ranges},
     plan::{Capacity, Change, NodeRole, PinnedImage, RouteMatch},
 };
 
@@ -316,6 +318,14 @@ pub enum Event {
     },
     /// An event of certificates. Since format 4.
     Certificate(CertificateEvent),
+    /// A node got these labels, and this limit of instances that a drain moves at a time. Since format 4.
+    NodeConfigured { node: NodeId, labels: Labels, drain_parallel: u32 },
+    /// An event of the overlay network. Since format 4.
+    Overlay(crate::overlay::OverlayEvent),
+    /// The ranges of the cluster were recorded, and nodes got IPv4 prefixes. Since format 4.
+    PrefixesAssigned { ranges: Ranges, ipv4: Vec<(NodeId, IpPrefix)> },
+    /// An event of the scheduler. Since format 4.
+    Scheduler(SchedulerEvent),
 }
 
 impl Event {
@@ -369,6 +379,7 @@ impl Event {
             Self::RouteRemoved { route } => ("route.removed", Subject::Route(*route)),
             Self::NodeEnrolled { node, .. } => ("node.enrolled", Subject::Node(*node)),
             Self::NodeActivated { node } => ("node.activated", Subject::Node(*node)),
+            Self::NodeConfigured { node, .. } => ("node.configured", Subject::Node(*node)),
             Self::NodeDraining { node } => ("node.draining", Subject::Node(*node)),
             Self::NodeHealthChanged { node, .. } => ("node.health_changed", Subject::Node(*node)),
             Self::TokenCreated { token, .. } => ("token.created", Subject::Token(*token)),
@@ -397,8 +408,11 @@ impl Event {
             Self::Webhook(event) => (event.kind(), Subject::Webhook(event.webhook())),
             Self::Secrets(event) => (event.kind(), event.subject()),
             Self::ClockCorrected { .. } => ("clock.corrected", Subject::Cluster),
+            Self::PrefixesAssigned { .. } => ("prefixes.assigned", Subject::Cluster),
             Self::FormatRaised { .. } => ("format.raised", Subject::Cluster),
             Self::ReleaseDeclared { release, .. } => ("release.created", Subject::Release(*release)),
+            Self::Overlay(event) => event.describe(),
+            Self::Scheduler(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),
             Self::Registry(event) => (event.kind(), Subject::Org(event.org())),
         }

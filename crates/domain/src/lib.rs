@@ -13,7 +13,7 @@
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
 //! `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `nodes`, `registries`, `requests`,
-//! `routes`, `secrets`, `tokens`, `users`, `webhooks`.
+//! `routes`, `scheduler`, `secrets`, `tokens`, `users`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
@@ -39,14 +39,17 @@ mod decide;
 mod deploys;
 mod event;
 mod instances;
+mod network;
 pub mod node_plans;
 mod nodes;
 mod observed;
+pub mod overlay;
 pub mod plan;
 pub mod registries;
 mod rejection;
 mod requests;
 pub mod routes;
+mod scheduler;
 pub mod secrets;
 pub mod state;
 mod tokens;
@@ -64,10 +67,12 @@ pub use decide::{Decision, Handled, decide, handle};
 pub use deploys::{DeployCommand, DeployFailure, DeployKind};
 pub use event::{Actor, Envelope, Event, Role, Subject};
 pub use instances::InstanceCommand;
+pub use network::prefixes::{Addressing, RangeRefusal};
 pub use nodes::{NodeCommand, NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING};
 pub use rejection::Rejection;
 pub use requests::{Done, RequestCommand, Verdict};
 pub use routes::ports::Ports;
+pub use scheduler::{Alert, SchedulerCommand, SchedulerEvent};
 pub use state::State;
 pub use tokens::{NewToken, TokenCommand};
 pub use users::UserCommand;

@@ -18,7 +18,7 @@ use types::{
 
 /// The plan of a node; `None` for an unknown node. `identity` is that of this log.
 pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> {
-    let node = state.nodes.get(&id)?;
+    let generation = state.plan_generation(id)?;
     let mut instances = BTreeMap::new();
     for (instance_id, instance) in state.instances_on(id) {
         let Some(release) = state.releases.get(&instance.release) else { continue };
@@ -33,11 +33,12 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         let desired = if gone { Desired::Stopped } else { Desired::Running };
         instances.insert(instance_id, InstancePlan { desired, spec });
     }
-    let Held { cluster, epoch, generation, .. } = name(state, identity, node.generation);
-    let allowed = allowed(state, id);
+    let Held { cluster, epoch, generation, .. } = name(state, identity, generation);
+    let mut allowed = allowed(state, id);
+    let remote = crate::network::remote::remote(state, id, &mut allowed);
     let kept_images = kept_images(state, id);
     let adoption = state.adoption();
-    Some(NodePlan { node: id, cluster, epoch, generation, adoption, instances, allowed, kept_images })
+    Some(NodePlan { node: id, cluster, epoch, generation, adoption, instances, allowed, kept_images, remote })
 }
 
 /// The images of releases that were promoted last in each environment that has instances on a node.
@@ -113,7 +114,7 @@ fn specification(
 }
 
 /// Whether an instance of a process under one manifest and image is as good as one under another: all that makes its
-/// [`specification`] is equal. Numbers of instances, policies of deploys and other processes do not matter.
+/// [`specification`] is equal. Numbers of instances, placement, policies of deploys and other processes do not matter.
 pub(crate) fn runs_alike(
     (one, image): (&Manifest, &PinnedImage),
     (other, wanted): (&Manifest, &PinnedImage),
@@ -125,7 +126,7 @@ pub(crate) fn runs_alike(
     image == wanted
         && one.config == other.config
         && routed(one, name) == routed(other, name)
-        && Process { replicas: is.replicas, ..was.clone() } == *is
+        && Process { replicas: is.replicas, placement: is.placement.clone(), ..was.clone() } == *is
 }
 
 /// What the routes of a release promise of the ports of this process. Of several routes to one port, one that has a

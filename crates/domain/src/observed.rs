@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 use types::{
-    Generation, InstanceId, NodeId, PortRange, Timestamp, limits,
+    DurationMs, Generation, InstanceId, NodeId, PortRange, Timestamp, limits,
     plan::{Listening, Reason},
 };
 
@@ -14,6 +14,10 @@ use types::{
 pub struct Observed {
     /// When this server began to observe.
     pub since: Timestamp,
+    /// When it last went on after it could not receive renewals. No lease ends sooner than a lease after that.
+    pub resumed: Timestamp,
+    /// The length of leases, if it is not [`limits::NODE_LEASE`].
+    pub node_lease: Option<DurationMs>,
     /// The ports that this server itself listens on.
     pub listens: BTreeSet<u16>,
     /// The port range for developers' routes, as configured on this server.
@@ -62,6 +66,18 @@ impl NodeStatus {
 }
 
 impl Observed {
+    /// The length of leases.
+    pub fn lease(&self) -> DurationMs {
+        self.node_lease.unwrap_or(limits::NODE_LEASE)
+    }
+
+    /// When the lease of a role ends. A role that has not found this leader yet gets [`limits::LEASE_FAILOVER`].
+    pub fn expiry(&self, role: Option<&RoleStatus>) -> Timestamp {
+        let lease = self.lease();
+        let own = if role.is_some() { lease } else { lease.max(limits::LEASE_FAILOVER) };
+        self.last(role).plus(own).max(self.resumed.plus(lease))
+    }
+
     pub(crate) fn agent(&self, node: NodeId) -> Option<&RoleStatus> {
         self.nodes.get(&node)?.agent.as_ref()
     }

@@ -27,6 +27,10 @@ pub enum Rejection {
         "no node has {wanted} of free memory for a new instance of {process} while the old ones run; to stop them first, set strategy = \"recreate\" under [deploy]"
     )]
     NoRoomBeside { process: Name, wanted: types::ByteSize },
+    #[error(
+        "{process} keeps room for the loss of one host (spare_host), and this leaves too little: {why}; add a node, free memory, or remove spare_host"
+    )]
+    NoSpareHost { process: String, why: String },
     #[error("request {0} was voided and will not run")]
     Voided(RequestId),
     #[error("request id {0} was used before with a different body; use a new id")]
@@ -69,6 +73,8 @@ pub enum Rejection {
     Secrets(#[from] SecretRefusal),
     #[error(transparent)]
     Port(#[from] PortRefusal),
+    #[error(transparent)]
+    Range(#[from] crate::RangeRefusal),
 }
 
 impl Rejection {
@@ -84,6 +90,8 @@ impl Rejection {
             Self::LifeCycle { .. }
             | Self::NoMemory { .. }
             | Self::NoRoomBeside { .. }
+            | Self::NoSpareHost { .. }
+            | Self::Range(_)
             | Self::LastOwner
             | Self::Begun
             | Self::EdgeNotUpgraded { .. }

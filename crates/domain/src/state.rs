@@ -23,10 +23,12 @@ pub use crate::config::state::{
 pub use crate::deploys::releases::{Release, ReleaseState};
 pub use crate::deploys::state::{Deploy, DeployState, Environment, Failure};
 pub use crate::instances::state::{Crash, Instance, InstanceState};
+pub use crate::network::Network;
 pub use crate::nodes::state::{Node, NodeState};
 pub use crate::registries::{RegistryLogin, RegistryLogins};
 pub use crate::requests::state::{Decided, Requests};
 pub use crate::routes::state::{Route, RouteState};
+pub use crate::scheduler::{Raised, Scheduler};
 pub use crate::secrets::state::{Bundle, BundleVersion, SecretValue, Secrets};
 pub use crate::tokens::Token;
 pub use crate::users::state::{Holder, Identity, Link, Person, Scope};
@@ -85,6 +87,7 @@ pub struct State {
     pub env_routes: OrdSet<(EnvId, RouteId)>,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub node_names: OrdMap<Name, NodeId>,
+    pub network: Network,
     /// Every member there ever was.
     pub members: OrdMap<NodeId, MemberState>,
     pub tokens: OrdMap<TokenId, Token>,
@@ -102,6 +105,8 @@ pub struct State {
     /// At registries.
     pub logins: RegistryLogins,
     pub certificates: Certificates,
+    pub scheduler: Scheduler,
+    pub overlay: crate::overlay::Overlay,
     /// The event that last changed what edges do.
     pub edge_generation: Generation,
     /// How its generations are counted, and what it has adopted.
@@ -117,6 +122,7 @@ impl State {
         self.at = self.at.max(envelope.at);
         self.plan_history.note_epoch(envelope);
         self.alert(envelope);
+        self.apply_scheduler(envelope);
         match &envelope.event {
             Event::Config(event) => self.apply_config(envelope, event),
             Event::Webhook(event) => self.webhooks.apply(event, envelope),
@@ -125,6 +131,7 @@ impl State {
             Event::Certificate(event) => self.apply_certificate(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }
+        self.apply_overlay(envelope);
     }
 
     /// Applies an event that is a variant of [`Event`] itself.

@@ -20,6 +20,7 @@ use crate::{
     event::{Actor, Envelope, Event},
     nodes::NodeHealth,
     rejection::Rejection,
+    scheduler::{Alert, SchedulerEvent},
     secrets::Sealed,
     state::State,
 };
@@ -47,8 +48,19 @@ pub enum ChannelKind {
     Slack,
 }
 
-/// What a notification channel can report. The names are those of the events.
-pub const ALERTS: [&str; 4] = ["deploy.failed", "backup.failed", "node.offline", "certificate.expiring"];
+/// What a notification channel can report.
+pub const ALERTS: [&str; 10] = [
+    "deploy.failed",
+    "backup.failed",
+    "node.offline",
+    "certificate.expiring",
+    Alert::EdgeDown.name(),
+    Alert::Partition.name(),
+    Alert::DrainStuck.name(),
+    Alert::Suspicion.name(),
+    Alert::MoveLimit.name(),
+    Alert::Restarted.name(),
+];
 
 /// An event that was sent often enough.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -362,6 +374,7 @@ impl State {
             }
             // Nodes and backups serve all orgs.
             Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => ("node.offline", None),
+            Event::Scheduler(SchedulerEvent::AlertRaised { alert, .. }) => (alert.name(), None),
             Event::BackupNoted { note: BackupNote::Failed { .. } } => ("backup.failed", None),
             _ => return,
         };
@@ -504,7 +517,8 @@ fn create_channel(
         || alerts.len() > ALERTS.len()
         || alerts.iter().any(|alert| !ALERTS.contains(&&**alert))
     {
-        let why = "must be some of deploy.failed, backup.failed, node.offline, certificate.expiring";
+        let why = "must be some of deploy.failed, backup.failed, node.offline, certificate.expiring, edge.down, \
+                   overlay.partition, drain.stuck, scheduler.suspicion, scheduler.move_limit, scheduler.restarted";
         return Err(Rejection::Invalid { what: "what the channel reports".to_owned(), why });
     }
     let webhook = WebhookId::from_parts(context.now, context.dice(0));

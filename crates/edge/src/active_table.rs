@@ -8,6 +8,7 @@
 
 use crate::{
     backend::{Backends, InstanceMetrics},
+    hosts::Host,
     routing_table::{LeftOut, Table},
 };
 use parking_lot::{Mutex, RwLock};
@@ -32,6 +33,8 @@ pub struct ActiveTable {
     started: Instant,
     /// How often a healthy backend refused a connection.
     pub ejections: AtomicU64,
+    /// Notified when another table is in effect. Only [`crate::hosts::watch`] waits for it.
+    pub table_replaced: Notify,
 }
 
 impl ActiveTable {
@@ -45,6 +48,7 @@ impl ActiveTable {
             changed,
             started: Instant::now(),
             ejections: AtomicU64::new(0),
+            table_replaced: Notify::new(),
         }
     }
 
@@ -73,6 +77,7 @@ impl ActiveTable {
         drop(before);
         backends.forget_unused(plan, &table);
         self.changed.notify_one();
+        self.table_replaced.notify_one();
         table.left_out.clone()
     }
 
@@ -106,6 +111,11 @@ impl ActiveTable {
     /// Milliseconds since the start; never 0. The clock of ejections.
     pub fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64 + 1
+    }
+
+    /// The hosts that a table or a connection refers to.
+    pub fn hosts(&self) -> Vec<Arc<Host>> {
+        self.backends.lock().hosts()
     }
 
     /// All instances with their counters, in the order of their ids.

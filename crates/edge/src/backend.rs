@@ -16,6 +16,7 @@
 //! client a connect timeout, not all of them.
 
 use crate::{
+    hosts::{self, Host},
     http::pool::Pool,
     routing_table::{RouteCounters, Table},
 };
@@ -23,7 +24,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{
             AtomicBool, AtomicU64,
             Ordering::{Relaxed, SeqCst},
@@ -42,6 +43,7 @@ pub struct Backends {
     changed: Arc<Notify>,
     instances: BTreeMap<InstanceId, Arc<InstanceCounters>>,
     targets: BTreeMap<(InstanceId, SocketAddr), Arc<Target>>,
+    hosts: BTreeMap<u64, Weak<Host>>,
     routes: BTreeMap<RouteId, Arc<RouteCounters>>,
     /// Instances that have left the plan, in the order in which they left.
     retired: Vec<InstanceId>,
@@ -63,6 +65,7 @@ impl Backends {
             changed,
             instances: BTreeMap::new(),
             targets: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             routes: BTreeMap::new(),
             retired: Vec::new(),
         }
@@ -75,7 +78,20 @@ impl Backends {
             .entry(backend.instance)
             .or_insert_with(|| Arc::new(InstanceCounters::new(backend.instance, Arc::clone(&self.changed))));
         let target = self.targets.entry((backend.instance, backend.address));
-        Arc::clone(target.or_insert_with(|| Arc::new(Target::new(backend.address, Arc::clone(counters)))))
+        Arc::clone(target.or_insert_with(|| {
+            let prefix = hosts::prefix_of(backend.address.ip());
+            let known = self.hosts.entry(prefix).or_default();
+            let host = known.upgrade().unwrap_or_else(|| Arc::new(Host::new(prefix)));
+            *known = Arc::downgrade(&host);
+            let target = Arc::new(Target::new(backend.address, Arc::clone(counters), host));
+            target.host.add(&target);
+            target
+        }))
+    }
+
+    /// The hosts that a table or a connection refers to.
+    pub fn hosts(&self) -> Vec<Arc<Host>> {
+        self.hosts.values().filter_map(Weak::upgrade).collect()
     }
 
     /// The counters of this route, the same ones as in earlier tables.
@@ -89,6 +105,7 @@ impl Backends {
         let used: BTreeSet<InstanceId> = table.instances().collect();
         self.routes.retain(|route, _| plan.routes.contains_key(route));
         self.targets.retain(|_, target| Arc::strong_count(target) > 1);
+        self.hosts.retain(|_, host| host.strong_count() > 0);
         self.retired.retain(|instance| !used.contains(instance));
         let known: BTreeSet<InstanceId> = self.retired.iter().copied().collect();
         let retired = self.instances.keys().filter(|id| !used.contains(id) && !known.contains(id));
@@ -214,6 +231,8 @@ pub struct Target {
     pub address: SocketAddr,
     /// The counters of its instance.
     pub counters: Arc<InstanceCounters>,
+    /// Its machine.
+    pub host: Arc<Host>,
     /// Connections that HTTP routes keep to it.
     pub pool: Pool,
     /// The end of its ejection, in the clock of [`crate::active_table::ActiveTable::now_ms`]. 0: it is healthy.
@@ -233,8 +252,8 @@ pub enum Admission {
 
 impl Target {
     /// A healthy target.
-    pub fn new(address: SocketAddr, counters: Arc<InstanceCounters>) -> Self {
-        Self { address, counters, pool: Pool::default(), ejected_until: AtomicU64::new(0) }
+    pub fn new(address: SocketAddr, counters: Arc<InstanceCounters>, host: Arc<Host>) -> Self {
+        Self { address, counters, host, pool: Pool::default(), ejected_until: AtomicU64::new(0) }
     }
 
     /// Whether to try it now. Only one caller gets `Trial`, and it must try the target.
@@ -273,7 +292,7 @@ mod tests {
     #[test]
     fn a_refusing_backend_is_ejected_and_retried_with_one_connection() {
         let counters = Arc::new(InstanceCounters::new(InstanceId::from_u128(1), Arc::default()));
-        let target = Target::new("[::1]:1".parse().expect("an address"), counters);
+        let target = Target::new("[::1]:1".parse().expect("an address"), counters, Arc::default());
         let eject = limits::BACKEND_EJECT.as_ms();
         assert_eq!(target.admit(10), Admission::Healthy);
         assert!(target.refused(10));
@@ -289,7 +308,7 @@ mod tests {
     #[test]
     fn an_unfinished_trial_connection_is_repeated() {
         let counters = Arc::new(InstanceCounters::new(InstanceId::from_u128(1), Arc::default()));
-        let target = Target::new("[::1]:1".parse().expect("an address"), counters);
+        let target = Target::new("[::1]:1".parse().expect("an address"), counters, Arc::default());
         target.refused(0);
         let now = limits::BACKEND_EJECT.as_ms();
         assert_eq!(target.admit(now), Admission::Trial);

@@ -6,6 +6,7 @@ use crate::{
     routing_table::{Route, RouteBackend},
 };
 use std::{
+    collections::VecDeque,
     io,
     net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -16,14 +17,16 @@ use tokio::{
 };
 use types::manifest::RouteMode;
 
-/// Each backend of a route once: in turn those that are healthy or on trial, then the ejected ones.
+/// Each backend of a route once: in turn those that are healthy or on trial, then the ejected ones, then those of
+/// silent hosts.
 pub struct Candidates<'a> {
     shared: &'a Shared,
     backends: &'a [RouteBackend],
     /// Places in `backends`, counted on beyond their end.
     turns: std::ops::Range<usize>,
     avoided: Option<&'a Arc<Target>>,
-    postponed: std::collections::VecDeque<&'a RouteBackend>,
+    postponed: VecDeque<&'a RouteBackend>,
+    silent: VecDeque<&'a RouteBackend>,
 }
 
 impl<'a> Candidates<'a> {
@@ -31,7 +34,8 @@ impl<'a> Candidates<'a> {
     pub fn new(shared: &'a Shared, route: &'a Route) -> Self {
         let backends = &route.backends[..];
         let start = route.counters.next.fetch_add(1, Relaxed) % backends.len().max(1);
-        Self { shared, backends, turns: start..start + backends.len(), avoided: None, postponed: [].into() }
+        let turns = start..start + backends.len();
+        Self { shared, backends, turns, avoided: None, postponed: VecDeque::new(), silent: VecDeque::new() }
     }
 
     /// Treats a target like an ejected one.
@@ -47,6 +51,10 @@ impl<'a> Iterator for Candidates<'a> {
         for turn in self.turns.by_ref() {
             let backend = &self.backends[turn % self.backends.len()];
             let target = &backend.target;
+            if target.host.is_silent() {
+                self.silent.push_back(backend);
+                continue;
+            }
             let is_postponed = self.avoided.is_some_and(|avoided| Arc::ptr_eq(avoided, target))
                 || (target.is_ejected() && target.admit(self.shared.active.now_ms()) == Admission::Ejected);
             if !is_postponed {
@@ -54,11 +62,11 @@ impl<'a> Iterator for Candidates<'a> {
             }
             self.postponed.push_back(backend);
         }
-        self.postponed.pop_front()
+        self.postponed.pop_front().or_else(|| self.silent.pop_front())
     }
 }
 
-/// Connects to a target, and ejects it if that fails.
+/// Connects to a target, and ejects it if that fails. Gives up when its host falls silent.
 pub async fn to(shared: &Shared, deadline: Instant, route: &Route, target: &Target) -> Option<TcpStream> {
     let now = Instant::now();
     if now >= deadline {
@@ -66,7 +74,12 @@ pub async fn to(shared: &Shared, deadline: Instant, route: &Route, target: &Targ
     }
     // On a TCP route the backend may speak first.
     let sends = route.matches.mode() != RouteMode::Tcp;
-    let error = match timeout_at(deadline.min(now + shared.config.connect_wait), dial(target.address, sends)).await {
+    let dialled = tokio::select! {
+        biased;
+        dialled = timeout_at(deadline.min(now + shared.config.connect_wait), dial(target.address, sends)) => dialled,
+        _ = target.host.falls_silent(now) => return None,
+    };
+    let error = match dialled {
         Ok(Ok(stream)) => {
             if target.accepted() {
                 tracing::info!(instance = %target.counters.instance, address = %target.address, "backend re-admitted");
@@ -91,12 +104,13 @@ pub async fn to(shared: &Shared, deadline: Instant, route: &Route, target: &Targ
 }
 
 /// Whether this machine is the cause of a failed connect: it has no descriptor, port or memory left.
-fn is_local(error: &io::Error) -> bool {
+pub fn is_local(error: &io::Error) -> bool {
     let local = [libc::EMFILE, libc::ENFILE, libc::EADDRNOTAVAIL, libc::ENOBUFS, libc::ENOMEM];
     error.raw_os_error().is_some_and(|code| local.contains(&code))
 }
 
-async fn dial(address: SocketAddr, sends: bool) -> io::Result<TcpStream> {
+/// Connects without a timeout. If the caller `sends` at once, the last packet of the handshake goes with its data.
+pub async fn dial(address: SocketAddr, sends: bool) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_nodelay(true)?;
     if sends {

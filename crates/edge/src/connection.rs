@@ -16,8 +16,9 @@ use crate::{
     client_hello,
     connect::{self, Candidates},
     edge::Shared,
+    hosts::Lost,
     http, postgres,
-    relay::{Side, relay},
+    relay::{Side, relay, reset},
     routing_table::{Named, Route},
 };
 use std::{
@@ -74,11 +75,13 @@ pub enum Outcome {
     HandshakeFailed,
     /// The edge has served HTTP on it.
     HttpClosed,
+    /// Relayed, and reset because the host of its backend did not answer.
+    HostSilent,
 }
 
 impl Outcome {
     /// All outcomes, in the order of the metrics.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::ClientClosed,
         Self::BackendClosed,
         Self::OverBound,
@@ -93,6 +96,7 @@ impl Outcome {
         Self::Stopped,
         Self::HandshakeFailed,
         Self::HttpClosed,
+        Self::HostSilent,
     ];
 
     /// The value in the metrics.
@@ -112,6 +116,7 @@ impl Outcome {
             Self::Stopped => "stopped",
             Self::HandshakeFailed => "handshake_failed",
             Self::HttpClosed => "http_closed",
+            Self::HostSilent => "host_silent",
         }
     }
 }
@@ -134,6 +139,7 @@ struct Hello {
 struct Connected {
     stream: TcpStream,
     open: OpenConnection,
+    lost: Lost,
     proxy_protocol: ProxyProtocol,
 }
 
@@ -207,11 +213,22 @@ async fn pass_through(
         }
         first_bytes = if first_bytes.is_empty() { hello.bytes } else { [first_bytes, hello.bytes].concat() };
     }
-    match relay(&mut client, &mut backend.stream, first_bytes, shared.config.half_closed_wait).await {
-        Side::Client => Outcome::ClientClosed,
-        Side::Backend => {
+    let ended_by = tokio::select! {
+        biased;
+        side = relay(&mut client, &mut backend.stream, first_bytes, shared.config.half_closed_wait) => Some(side),
+        () = &mut backend.lost => None,
+    };
+    match ended_by {
+        Some(Side::Client) => Outcome::ClientClosed,
+        Some(Side::Backend) => {
             backend.open.backend_closed_first();
             Outcome::BackendClosed
+        }
+        None => {
+            // A truncated response must not look complete, and unsent data must not arrive when the host returns.
+            reset(&client);
+            reset(&backend.stream);
+            Outcome::HostSilent
         }
     }
 }
@@ -255,7 +272,8 @@ async fn connect_any(shared: &Shared, route: &Route) -> Result<Connected, Outcom
     for backend in Candidates::new(shared, route) {
         if let Some(stream) = connect::to(shared, deadline, route, &backend.target).await {
             let open = OpenConnection::new(Arc::clone(&backend.target.counters));
-            return Ok(Connected { stream, open, proxy_protocol: backend.proxy_protocol });
+            let lost = backend.target.host.lost(Instant::now());
+            return Ok(Connected { stream, open, lost, proxy_protocol: backend.proxy_protocol });
         }
     }
     Err(if route.backends.is_empty() { Outcome::NoBackend } else { Outcome::BackendsFailed })

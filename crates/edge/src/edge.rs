@@ -6,7 +6,7 @@ use crate::{
     certificates::{Certificates, store::Store},
     connection::Source,
     control_link::ControlLink,
-    listener,
+    hosts, listener,
     metrics::{self, Meter},
     plan_follower::{self, Follower},
     plan_store::{self, PlanStore},
@@ -45,6 +45,8 @@ pub struct Config {
     pub listen_http: Option<SocketAddr>,
     /// The address on which the ports of TCP routes are opened.
     pub listen_tcp_address: IpAddr,
+    /// The addresses at which clients reach it; if empty, those of this machine.
+    pub public_addresses: Vec<IpAddr>,
     /// The address of the metrics; `None` to serve none.
     pub metrics: Option<SocketAddr>,
     /// The ports of known servers: no route gets one of them, nor one that the edge itself uses.
@@ -78,6 +80,7 @@ impl Config {
             listen_http: Some(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 80)),
             listen_tcp_address: Ipv6Addr::UNSPECIFIED.into(),
             metrics: Some(SocketAddr::new(IpAddr::from([127, 0, 0, 1]), 7072)),
+            public_addresses: Vec::new(),
             servers: BTreeSet::new(),
             max_connections: limits::EDGE_CONNECTIONS,
             hello_wait: limits::CLIENT_HELLO_WAIT.into(),
@@ -227,6 +230,7 @@ impl Edge {
         }
         follower.open_ports();
         tasks.spawn(stop.clone().run_until_cancelled_owned(tick()));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(hosts::watch(Arc::clone(&shared))));
         if let Some(address) = shared.config.metrics {
             tasks.spawn(metrics::serve(Arc::clone(&shared), address, stop.clone()));
         }

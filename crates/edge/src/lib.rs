@@ -10,6 +10,7 @@
 //! - `generation_never_falls`, and a plan is stored before it is applied ([`plan_store`]).
 //! - `acked_means_unused`: after a generation is acknowledged, no new connection goes to a backend that is not in its
 //!   plan ([`active_table`]). The lease lists instances that still have open connections.
+//! - The backends of a host that does not answer are tried last, whatever the plan says ([`hosts`]).
 //! - A new plan closes no open connection and no listener that it still contains.
 //! - A port that Holdfast itself uses is never opened for a route, even if the plan says so ([`routing_table`]).
 //! - No connection depends on the control plane ([`plan_follower`]).
@@ -22,6 +23,7 @@
 
 mod access_log;
 mod active_table;
+mod addresses;
 mod backend;
 mod certificates;
 mod client_hello;
@@ -29,6 +31,7 @@ mod connect;
 mod connection;
 mod control_link;
 mod edge;
+mod hosts;
 mod http;
 mod listener;
 mod metrics;
@@ -40,6 +43,7 @@ mod relay;
 mod routing_table;
 mod signal;
 
+pub use addresses::own_addresses;
 pub use control_link::{ControlLink, Plans};
 pub use edge::{Config, Edge, Handle, StartError};
 pub use plan_store::OpenError;

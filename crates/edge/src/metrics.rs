@@ -14,6 +14,7 @@ use crate::{
 use parking_lot::Mutex;
 use rt::metrics::Page;
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{
         Arc,
@@ -37,6 +38,8 @@ pub struct Meter {
     /// The second of the last report of a failed request, and the reports in that second.
     reports: Mutex<(u64, u64)>,
     ended: [AtomicU64; Outcome::ALL.len()],
+    /// How often a host fell silent.
+    pub host_ejections: AtomicU64,
     /// Plans put in effect.
     pub plans: AtomicU64,
     /// Plans refused: older, of another cluster, or not storable.
@@ -131,6 +134,7 @@ pub fn render(shared: &Shared) -> String {
     let help = "Since the control plane answered; since the start if it never did.";
     page.gauge("control_age_seconds", help, silent_ms as f64 / 1000.0);
     routes(&mut page, &table);
+    hosts(&mut page, meter, &table);
     http(&mut page, shared, &table);
     drop(table);
     instances(&mut page, shared);
@@ -150,12 +154,29 @@ fn routes(page: &mut Page, table: &Table) {
     add("route_backends", "gauge", "Backends of a route.", |route| route.backends.len() as u64);
     let help = "Backends of a route that are left alone for now.";
     add("route_backends_ejected", "gauge", help, |route| {
-        route.backends.iter().filter(|backend| backend.target.is_ejected()).count() as u64
+        route
+            .backends
+            .iter()
+            .filter(|backend| backend.target.is_ejected() || backend.target.host.is_silent())
+            .count() as u64
     });
     let help = "Connections carried to a backend of a route.";
     add("route_connections_total", "counter", help, |route| route.counters.carried.load(Relaxed));
     let help = "Connections closed for want of a backend that accepts.";
     add("route_closed_total", "counter", help, |route| route.counters.closed.load(Relaxed));
+}
+
+fn hosts(page: &mut Page, meter: &Meter, table: &Table) {
+    let help = "Times that all backends of a host were ejected, because it did not answer.";
+    page.counter("host_ejections_total", help, meter.host_ejections.load(Relaxed));
+    let all =
+        table.routes().into_iter().flat_map(|route| &route.backends).map(|backend| &backend.target.host);
+    let remote: BTreeMap<_, _> = all
+        .filter(|host| host.is_remote())
+        .map(|host| (host.address(), u64::from(host.is_silent())))
+        .collect();
+    let help = "Whether another host with backends does not answer, by its address in the overlay.";
+    page.by(("host_silent", "gauge", help), "address", remote.into_iter().take(limits::EDGE_INSTANCES_SHOWN));
 }
 
 fn http(page: &mut Page, shared: &Shared, table: &Table) {

@@ -290,7 +290,7 @@ fn has_closed(stream: &TcpStream) -> bool {
 }
 
 /// Makes the socket send a reset when it is closed.
-fn reset(stream: &TcpStream) {
+pub fn reset(stream: &TcpStream) {
     // This fails only if the peer has already gone.
     let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }

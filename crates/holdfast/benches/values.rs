@@ -11,9 +11,6 @@
 //! With `HOLDFAST_BEFORE=PROGRAM`, the peer is one server of that earlier Holdfast instead of etcd.
 
 #[allow(dead_code, reason = "shared with the tests, which use all of it")]
-#[path = "../tests/cluster/net.rs"]
-mod net;
-#[allow(dead_code, reason = "shared with the tests, which use all of it")]
 #[path = "../tests/cluster/scene.rs"]
 mod scene;
 #[allow(dead_code, reason = "shared with the tests, which use all of it")]
@@ -21,6 +18,7 @@ mod scene;
 mod wire;
 
 use api::{Client, NamespaceRequest, NamespaceSettings, TokenRequest, TokenRole, routes};
+use demo::net;
 use demo::{Process, free_ports, get_plain, wait_for};
 use net::Host;
 use rt::{Clock, OsRandom, Random, SystemClock};

@@ -9,15 +9,13 @@
 #[path = "../tests/cluster/ledger.rs"]
 mod ledger;
 #[allow(dead_code, reason = "shared with the tests, which use all of it")]
-#[path = "../tests/cluster/net.rs"]
-mod net;
-#[allow(dead_code, reason = "shared with the tests, which use all of it")]
 #[path = "../tests/cluster/scene.rs"]
 mod scene;
 #[allow(dead_code, reason = "shared with the tests, which use all of it")]
 #[path = "../tests/cluster/wire.rs"]
 mod wire;
 
+use demo::net;
 use ledger::{Ledger, Writers};
 use scene::Cluster;
 use std::{

@@ -69,6 +69,8 @@ fn a_server_hands_over_its_token_and_keeps_its_directory_to_itself() {
     assert!(!dir.path().join("data/owner-token").exists(), "only the owner has it now");
     let (code, err) = said(&mut holdfast(dir.path(), &["whoami"]));
     assert_eq!(code, 0, "the next command simply works: {err}");
+    let (_, err) = said(&mut holdfast(dir.path(), &["nodes", "join-token"]));
+    assert!(err.contains("loopback only") && err.contains("--listen 0.0.0.0:7070"), "{err}");
 
     let other = free_address();
     let (code, err) = said(&mut holdfast(dir.path(), &["server", "--data-dir", "data", "--listen", &other]));

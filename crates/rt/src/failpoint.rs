@@ -3,7 +3,8 @@
 //! Between two failpoints lies one step that may or may not have happened when a process dies. In builds with debug
 //! assertions, `HOLDFAST_KILL_AT` names a file. If it holds the name of a failpoint, the process that reaches it
 //! removes the file and sends itself SIGKILL. A number after the name sets how often it is reached first, and a final
-//! `stop` sends SIGSTOP instead. Release builds contain none of this.
+//! `stop` sends SIGSTOP instead. A final `panic` or `hang` affects only the thread: it hangs until a file of the same
+//! name with the extension `wake` appears, which it removes. Release builds contain none of this.
 //!
 //! ```text
 //! promotion.told 3        the third answer of a voter kills
@@ -120,6 +121,8 @@ boundaries! {
     CertificateReceived = "certificate.received",
     /// A data key is wrapped by the newest master key, and others may not be.
     KeyWrapped = "key.wrapped",
+    /// A planner has placed instances, and nothing of it is submitted.
+    PlacementPlanned = "placement.planned",
     /// The command line has a request id for a write, and has sent nothing.
     CallBegun = "call.begun",
     /// It has the explanation of an act, and has not confirmed it.
@@ -147,13 +150,14 @@ mod armed {
         sync::{Mutex, OnceLock, PoisonError},
     };
 
-    /// Parses the file: the failpoint, its count, and whether to stop instead of kill.
-    fn asked(text: &str) -> Option<(&str, u32, bool)> {
+    /// Parses the file: the failpoint, its count, and what to do instead of kill.
+    fn asked(text: &str) -> Option<(&str, u32, &str)> {
         let mut words = text.split_whitespace();
         let name = words.next()?;
         let rest: Vec<&str> = words.collect();
         let times = rest.iter().find_map(|word| word.parse().ok()).unwrap_or(1);
-        Some((name, times, rest.contains(&"stop")))
+        let action = rest.into_iter().find(|word| ["stop", "panic", "hang"].contains(word));
+        Some((name, times, action.unwrap_or_default()))
     }
 
     pub(super) fn look(at: Failpoint) {
@@ -163,15 +167,25 @@ mod armed {
         let Some(file) = FILE.get_or_init(|| std::env::var_os("HOLDFAST_KILL_AT").map(PathBuf::from)) else {
             return;
         };
-        let _counting = COUNTING.lock().unwrap_or_else(PoisonError::into_inner);
+        let counting = COUNTING.lock().unwrap_or_else(PoisonError::into_inner);
         let text = fs::read_to_string(file).unwrap_or_default();
-        let Some((name, times, stops)) = asked(&text).filter(|(name, ..)| *name == at.name()) else { return };
+        let Some((name, times, action)) = asked(&text).filter(|(name, ..)| *name == at.name()) else {
+            return;
+        };
         if times > 1 {
-            let stop = if stops { "stop" } else { "" };
-            fs::write(file, format!("{name} {} {stop}", times - 1)).expect("whoever armed it wrote it too");
+            fs::write(file, format!("{name} {} {action}", times - 1)).expect("whoever armed it wrote it too");
             return;
         }
         fs::remove_file(file).expect("whoever armed it wrote it too");
+        if matches!(action, "panic" | "hang") {
+            drop(counting);
+            assert!(action == "hang", "a test panics at {name}");
+            while fs::remove_file(file.with_extension("wake")).is_err() {
+                std::thread::park_timeout(std::time::Duration::from_millis(20));
+            }
+            return;
+        }
+        let stops = action == "stop";
         tracing::warn!(boundary = name, stops, "a test ends this process here");
         let signal = if stops { Signal::STOP } else { Signal::KILL };
         kill_process(getpid(), signal).expect("a process may signal itself");
@@ -185,9 +199,9 @@ mod armed {
         #[test]
         fn a_file_says_where_how_often_and_how() {
             assert_eq!(asked(""), None);
-            assert_eq!(asked("vote.own\n"), Some(("vote.own", 1, false)));
-            assert_eq!(asked("promotion.told 3"), Some(("promotion.told", 3, false)));
-            assert_eq!(asked("act.ended 2 stop"), Some(("act.ended", 2, true)));
+            assert_eq!(asked("vote.own\n"), Some(("vote.own", 1, "")));
+            assert_eq!(asked("promotion.told 3"), Some(("promotion.told", 3, "")));
+            assert_eq!(asked("act.ended 2 stop"), Some(("act.ended", 2, "stop")));
         }
 
         #[test]

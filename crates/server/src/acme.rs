@@ -3,7 +3,7 @@
 //! Every step of an order is in the log, so the next leader finishes it.
 
 use crate::{core::Core, encryption::KeyError};
-pub use acme::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT};
+pub use acme::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT, resolve};
 use acme::{Edges, HostError, Issuer, Secret, Wanted};
 use domain::{
     Actor, Command, State,
@@ -36,6 +36,7 @@ const TICK: Duration = Duration::from_millis(250);
 pub struct Acme {
     issuer: Option<Issuer>,
     public_addresses: Vec<IpAddr>,
+    resolver: Option<SocketAddr>,
     /// Failures that are not written (see [`is_repetition`]), each after the stored one that it continues.
     repeated: Arc<Mutex<BTreeMap<HostPattern, [Arc<Renewal>; 2]>>>,
 }
@@ -52,7 +53,18 @@ impl Acme {
     /// # Errors
     /// A setting cannot be used.
     pub fn new(config: Config, public_addresses: Vec<IpAddr>) -> Result<Self, ConfigError> {
-        Ok(Self { issuer: Some(Issuer::new(config)?), public_addresses, repeated: Arc::default() })
+        let resolver = config.resolver;
+        Ok(Self { issuer: Some(Issuer::new(config)?), public_addresses, resolver, repeated: Arc::default() })
+    }
+
+    /// No client. `resolver` is still asked when names are checked.
+    pub fn off(resolver: Option<SocketAddr>) -> Self {
+        Self { resolver, ..Self::default() }
+    }
+
+    /// The DNS server that is asked instead of the system's resolver.
+    pub(crate) const fn resolver(&self) -> Option<SocketAddr> {
+        self.resolver
     }
 
     /// Whether certificates are ordered.
@@ -101,7 +113,7 @@ fn live_edges<'a>(
 ) -> impl Iterator<Item = &'a RoleStatus> {
     let enabled = state.nodes.iter().filter(|(_, node)| node.state != NodeState::Disabled);
     let edges = enabled.filter_map(|(id, _)| observed.nodes.get(id)?.edge.as_ref());
-    edges.filter(move |edge| now < edge.last.plus(limits::LEASE_OFFLINE))
+    edges.filter(move |edge| now < edge.last.plus(observed.lease()))
 }
 
 /// Whether a failure need not be written: it is the stored one again, the CA counts it against no limit, and the number

@@ -42,6 +42,8 @@ pub struct Config {
     pub providers: Option<providers::Settings>,
     /// The ports that routes may open.
     pub route_ports: PortRange,
+    /// The ranges for prefixes of nodes; by default those that the cluster has recorded.
+    pub ranges: types::network::Ranges,
     /// Settings of webhook deliveries.
     pub webhooks: webhooks::Settings,
     /// The ACME client; by default off.
@@ -242,6 +244,7 @@ impl Server {
             cluster: Some(self.cluster.clone()),
             audit: audit.clone(),
             pin: pin.filter(|_| !http::can_have_socket(self.address)),
+            ranges: self.config.ranges,
             providers: self.config.providers,
             webhooks: webhooks.clone(),
             acme: self.config.acme.clone(),
@@ -577,6 +580,7 @@ mod tests {
             backups: None,
             providers: None,
             route_ports: PortRange::default(),
+            ranges: Default::default(),
             webhooks: webhooks::Settings::default(),
             egress: Policy::default(),
             registries: Policy::default().into(),

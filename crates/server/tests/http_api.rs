@@ -30,6 +30,8 @@ mod oidc;
 mod operate;
 #[path = "http_api/people.rs"]
 mod people;
+#[path = "http_api/placement.rs"]
+mod placement;
 #[path = "http_api/ports.rs"]
 mod ports;
 #[path = "http_api/proxies.rs"]

@@ -10,9 +10,12 @@ mod counter;
 pub mod hex;
 pub mod history;
 mod id;
+mod label;
 pub mod limits;
 pub mod manifest;
 mod name;
+pub mod network;
+pub mod overlay;
 pub mod plan;
 mod port;
 pub mod proxy_header;
@@ -30,6 +33,7 @@ pub use id::{
     AppId, ChangeId, Correlation, DeployId, EnvId, InstanceId, NamespaceId, NodeId, OrgId, PersonId,
     ReleaseId, RequestId, RouteId, TokenId, WebhookId,
 };
+pub use label::{LabelValue, Labels, ZONE_LABEL, labels_text, parse_label};
 pub use name::{Digest, HostName, Name, ParseError, SecretKey};
 pub use port::PortRange;
 pub use route::{HostPattern, PathPrefix};

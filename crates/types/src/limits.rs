@@ -4,15 +4,23 @@ mod access_log;
 mod acme;
 mod certificates;
 mod confirmation;
+mod edges;
 mod host;
 mod http;
+mod overlay;
+mod placement;
+mod scheduler;
 
 pub use access_log::*;
 pub use acme::*;
 pub use certificates::*;
 pub use confirmation::*;
+pub use edges::*;
 pub use host::*;
 pub use http::*;
+pub use overlay::*;
+pub use placement::*;
+pub use scheduler::*;
 
 use crate::{ByteSize, DurationMs, Generation, PortRange};
 
@@ -193,6 +201,14 @@ pub const CLIENT_HELLO_WAIT: DurationMs = DurationMs::from_secs(5);
 pub const BACKEND_CONNECT: DurationMs = DurationMs::from_secs(2);
 /// How long a backend that refused a connection is ejected.
 pub const BACKEND_EJECT: DurationMs = DurationMs::from_secs(1);
+/// Between two probes that an edge sends to another host.
+pub const HOST_PROBE_EVERY: DurationMs = DurationMs::from_ms(250);
+/// After so many probes in a row without an answer, an edge ejects all backends of a host.
+pub const HOST_PROBES_MISSED: usize = 5;
+/// Streams older than this stay open for this long after their host was ejected. Younger ones are closed at once.
+pub const HOST_SILENT_GRACE: DurationMs = DurationMs::from_secs(5);
+/// How often an edge looks for the route to a host that has none yet.
+pub const HOST_ROUTE_EVERY: DurationMs = DurationMs::from_secs(1);
 /// The default limit of concurrent connections of an edge.
 pub const EDGE_CONNECTIONS: usize = 8192;
 /// How long an edge lets open connections finish after SIGTERM.

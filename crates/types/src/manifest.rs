@@ -5,10 +5,12 @@
 
 mod check;
 pub mod first;
+mod placement;
 mod route;
 mod words;
 
 pub use check::Unsound;
+pub use placement::Placement;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
 pub(crate) use words::as_text;
 pub use words::{EnvLabel, StatusCodes};
@@ -130,6 +132,12 @@ pub struct Process {
     /// Processes and threads in one instance.
     #[serde(default = "default_pids", skip_serializing_if = "is_default_pids")]
     pub pids_limit: u32,
+    /// Never two instances at once: the next starts only when the last one is known to have stopped.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unique: bool,
+    /// On which nodes its instances run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub placement: Placement,
 }
 
 fn default_cpu() -> MilliCpu {
@@ -180,6 +188,8 @@ impl Process {
             shm: None,
             open_files: None,
             pids_limit: limits::INSTANCE_PIDS,
+            unique: false,
+            placement: Placement::default(),
         }
     }
 
@@ -422,12 +432,21 @@ fn is_default_stable(value: &DurationMs) -> bool {
 }
 
 /// Who may connect to the instances of an environment, besides those of the environment itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Network {
     /// Environments of the same org, as `app/env`.
     #[serde(default)]
     pub allow_from: BTreeSet<EnvLabel>,
+    /// Whether the hosts of its routes should have A records, for clients without IPv6.
+    #[serde(default = "yes", skip_serializing_if = "is_yes")]
+    pub ipv4: bool,
+}
+
+impl Default for Network {
+    fn default() -> Self {
+        Self { allow_from: BTreeSet::new(), ipv4: true }
+    }
 }
 
 fn default_deadline() -> DurationMs {

@@ -9,6 +9,7 @@ use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
     MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, StopSignal, Timestamp,
     history::{Adoption, Held},
+    network::Remote,
     registry::split_registry,
 };
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,9 @@ pub struct NodePlan {
     /// A plan is not made anew for these alone.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub kept_images: BTreeSet<Digest>,
+    /// Instances and edges on other nodes.
+    #[serde(default, skip_serializing_if = "Remote::is_empty")]
+    pub remote: Remote,
 }
 
 impl NodePlan {
@@ -583,6 +587,9 @@ pub struct HttpListeners {
     pub plain_error: Option<String>,
     /// Why certificates of its plan are not served.
     pub certificate_error: Option<String>,
+    /// The addresses at which clients reach it. Older versions name none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public: Vec<std::net::IpAddr>,
 }
 
 /// What an instance's state was at an event; for tables and explanations.

@@ -1,7 +1,7 @@
 //! Communication with the control plane: plans and log requests come in, leases and reports go out.
 
 use super::Inner;
-use crate::{instance::supervisor::add_one, logs, state::plan_store::Refusal};
+use crate::{instance::supervisor::add_one, logs, network::Policy, state::plan_store::Refusal};
 use api::{LogsAsk, NodeMessage};
 use futures_util::StreamExt;
 use rt::{Backoff, Clock, SystemClock, jittered};
@@ -56,7 +56,7 @@ impl Inner {
             Ok(Some(plan)) => {
                 tracing::info!(generation = %plan.generation, instances = plan.instances.len(), "plan stored");
                 self.shared.journal.report_to(&plan, SystemClock.now());
-                self.shared.containers.network.allow(plan.allowed.clone()).await;
+                self.shared.containers.network.allow(Policy::of(&plan)).await;
                 self.plan.send_replace(Some(plan));
                 self.renew_lease.notify_one();
             }
@@ -97,6 +97,7 @@ impl Inner {
         // No route can use the port of the metrics.
         let own: BTreeSet<u16> = self.config.metrics.iter().map(SocketAddr::port).collect();
         let mut sent: Option<(StoredImages, Instant)> = None;
+        let mut backoff = Backoff::link();
         loop {
             let images = self.shared.images.stored();
             let is_known = |(known, at): &(StoredImages, Instant)| {
@@ -117,12 +118,14 @@ impl Inner {
             let mut pause = Duration::from(limits::LEASE_RENEW);
             match self.link.renew(&lease).await {
                 Ok(_) => {
+                    backoff.reset();
                     *self.last_answer.lock() = Instant::now();
                     sent = new_images.map(|images| (images, Instant::now())).or(sent);
                 }
                 Err(error) => {
                     self.link_failed("lease", &error);
-                    pause = jittered(pause);
+                    // Soon at first: a switch to another server has to fit into the lease.
+                    pause = jittered(backoff.next_wait().min(pause));
                 }
             }
             let _ = tokio::time::timeout(pause, self.renew_lease.notified()).await;

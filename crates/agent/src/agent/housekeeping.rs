@@ -46,7 +46,9 @@ impl Inner {
             let endpoint = shared.containers.network.addresses.of(*id);
             Entry::of(&planned.spec, endpoint.map(|endpoint| endpoint.address), is_ready)
         };
-        let table = || Table { instances: plan.iter().flat_map(|plan| &plan.instances).map(entry).collect() };
+        let local = plan.iter().flat_map(|plan| &plan.instances).map(entry);
+        let remote = plan.iter().flat_map(|plan| plan.remote.envs.values()).flat_map(Entry::of_remote);
+        let table = || Table { instances: local.chain(remote).collect() };
         if let Err(error) = shared.dns.update(table) {
             tracing::error!(%error, "cannot update the resolver of the instances; retrying");
         }

@@ -23,7 +23,7 @@ use crate::{
     },
     logs::{self, Delivery},
     metrics::{self, Metrics},
-    network::{ipam::RangeError, relay::RelaySupervisor},
+    network::{Policy, ipam::RangeError, relay::RelaySupervisor},
     process::helper::Helper,
     runtime::{cgroup::Cgroups, container::Containers},
     secrets::Secrets,
@@ -161,9 +161,9 @@ impl Agent {
             Some(address) => Some(Metrics::at(address).await),
         };
         let pressure = watch::Sender::new(None);
-        let allowed = plan.as_ref().map(|plan| plan.allowed.clone()).unwrap_or_default();
+        let policy = plan.as_deref().map(Policy::of).unwrap_or_default();
         let containers =
-            Containers::open(tools.clone(), paths.clone(), cgroups, &config, allowed, link.servers()).await?;
+            Containers::open(tools.clone(), paths.clone(), cgroups, &config, policy, link.servers()).await?;
         let helper = |role: &'static str| {
             let program = config.program.clone()?;
             Some(Helper { role, directory: paths.helper(role), program })

@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr};
-use types::{Name, plan::InstanceSpec};
+use types::{Name, network::RemoteEnv, plan::InstanceSpec};
 
 /// The content of `table.json`, which the agent writes for the resolver.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Table {
-    /// All instances of this host, also those that have not started yet.
+    /// All instances of this host, also those that have not started yet; then those of other hosts that its plan names.
     pub(crate) instances: Vec<Entry>,
 }
 
@@ -35,6 +35,18 @@ impl Entry {
             addresses: [IpAddr::V6(spec.address)].into_iter().chain(ipv4.map(IpAddr::V4)).collect(),
             is_ready,
         }
+    }
+
+    /// The entries of an environment's instances on other hosts.
+    pub(crate) fn of_remote(env: &RemoteEnv) -> impl Iterator<Item = Self> {
+        env.instances.iter().map(|instance| Self {
+            org: env.org.clone(),
+            app: env.app.clone(),
+            env: env.env.clone(),
+            process: instance.process.clone(),
+            addresses: instance.addresses().collect(),
+            is_ready: instance.ready,
+        })
     }
 }
 

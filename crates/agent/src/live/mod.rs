@@ -114,6 +114,7 @@ impl Control {
             instances: instances.iter().map(planned).collect(),
             allowed,
             kept_images: BTreeSet::new(),
+            remote: Default::default(),
         }));
     }
 

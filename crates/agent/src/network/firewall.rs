@@ -3,7 +3,7 @@
 //! An instance can connect to instances of its own environment, to those of environments that allow it, and to everything
 //! that its host can reach. It cannot connect to other instances, to the control plane, to the metadata services of clouds,
 //! which have credentials of the host, or to the host itself except its resolver and edge. Operators can open further
-//! services. From outside only configured edges can connect to instances.
+//! services. From outside only edges can connect to instances. The same holds across hosts (`remote.rs`).
 //!
 //! The host's interfaces of all instances of an environment are in one interface group, and the rules refer to groups. So
 //! the rules change with environments and permissions, not with instances. Agents on the same machine do not affect each
@@ -14,6 +14,7 @@
 use super::{
     forwarding::Family,
     ipam::{AddressPool, GROUPS},
+    remote::{OVERLAY, RemoteAccess, declare},
     veth,
 };
 use crate::{
@@ -61,6 +62,16 @@ pub(crate) struct Access {
     pub(crate) pairs: BTreeSet<(u32, u32)>,
     /// The servers of the control plane, which instances cannot connect to.
     pub(crate) servers: BTreeSet<SocketAddr>,
+    /// Instances and edges on other hosts.
+    pub(crate) remote: RemoteAccess,
+}
+
+impl Access {
+    /// Its sets, and the chains for other hosts.
+    fn declarations(&self, edges: &[Ipv6Addr]) -> String {
+        let pairs = self.pairs.iter().map(|(from, to)| format!("{from} . {to}"));
+        declare("set allowed", "devgroup . devgroup", pairs) + &self.remote.rules(TO_HOST, REFUSE, edges)
+    }
 }
 
 /// The firewall of one agent.
@@ -116,10 +127,10 @@ impl Firewall {
         self.loaded.lock().clone()
     }
 
-    /// Loads the rules if they have changed.
-    pub(crate) async fn apply(&self, access: &Access) -> Result<(), ToolError> {
+    /// Loads the rules if they have changed. `access` is read under the lock, so that older rules never replace newer ones.
+    pub(crate) async fn apply(&self, access: impl FnOnce() -> Access) -> Result<(), ToolError> {
         let _update = self.update.lock().await;
-        let rules = self.rules(access);
+        let rules = self.rules(&access());
         if self.last()?.rules != rules {
             self.note(self.load(rules, &[]).await);
         }
@@ -128,9 +139,9 @@ impl Firewall {
 
     /// Checks that the rules are in force, loads them if necessary, and turns on forwarding. `instances`: with their
     /// groups, because an earlier version may have connected them without one.
-    pub(crate) async fn enforce(&self, instances: &[(InstanceId, u32)], access: &Access) {
+    pub(crate) async fn enforce(&self, instances: &[(InstanceId, u32)], access: impl FnOnce() -> Access) {
         let _update = self.update.lock().await;
-        let (before, rules) = (self.last(), self.rules(access));
+        let (before, rules) = (self.last(), self.rules(&access()));
         let is_in_force = match &before {
             Ok(loaded) => loaded.rules == rules && self.list().await.as_ref() == Ok(&loaded.listed),
             Err(_) => false,
@@ -208,9 +219,7 @@ impl Firewall {
         let Self { table, gateway, groups, .. } = self;
         let older = self.older.map(|group| format!("{group}, ")).unwrap_or_default();
         let ours = format!("{{ {older}{}-{} }}", groups.start(), groups.end());
-        let pairs: Vec<String> = access.pairs.iter().map(|(from, to)| format!("{from} . {to}")).collect();
-        let elements =
-            if pairs.is_empty() { String::new() } else { format!("elements = {{ {} }}", pairs.join(", ")) };
+        let declarations = access.declarations(&self.edges);
         let services: String = self.services.iter().map(|to| tcp_to(to, "accept")).collect();
         let servers: String = access.servers.iter().map(|to| tcp_to(to, REFUSE)).collect();
         let (edges, direct) = self.rules_for_edges();
@@ -220,10 +229,11 @@ impl Firewall {
             "table inet {table}
 delete table inet {table}
 table inet {table} {{
-  set allowed {{ type devgroup . devgroup; {elements} }}
+  {declarations}
   chain to_host {{
     type filter hook input priority filter - 10; policy accept;
     iifgroup {ours} jump from_instance
+    iifname \"{OVERLAY}*\" jump from_overlay
   }}
   chain from_instance {{
     {TO_HOST}
@@ -237,14 +247,17 @@ table inet {table} {{
     type filter hook forward priority filter - 10; policy accept;
     iifgroup {ours} jump leaving
     oifgroup {ours} jump arriving
+    jump no_transit
     {others}
   }}
   chain leaving {{
     tcp flags syn tcp option maxseg size set rt mtu
+    oifgroup < {GROUPS} oifname != \"{OVERLAY}*\" jump outside_overlay
     ct state established,related accept
     {ANTI_SPOOFING}
     iifgroup . oifgroup @allowed accept
-    oifgroup >= {GROUPS} {REFUSE}
+    oifgroup >= {GROUPS} goto to_remote
+    oifname \"{OVERLAY}*\" goto to_remote
     {services}
     {servers}
     ip daddr {{ {CLOUD_FOUR} }} {REFUSE}
@@ -254,12 +267,17 @@ table inet {table} {{
   chain arriving {{
     tcp flags syn tcp option maxseg size set rt mtu
     ct state established,related accept
+    iifgroup >= {GROUPS} jump from_remote
+    iifname \"{OVERLAY}*\" jump from_remote
+    iifname \"{OVERLAY}*\" counter drop
     {edges}
     {REFUSE}
   }}
   chain masked {{
     type nat hook postrouting priority srcnat; policy accept;
     {direct}
+    oifname \"{OVERLAY}*\" snat ip to ip saddr map @to_overlay
+    oifname \"{OVERLAY}*\" accept
     iifgroup {ours} oifgroup < {GROUPS} masquerade
   }}
 }}

@@ -7,6 +7,7 @@
 //! This also assigns the interface groups of environments (`firewall.rs`). Their numbers are derived from the range: ranges
 //! do not overlap, so the groups of agents on the same machine are different.
 
+use super::remote::OVERLAY;
 use crate::{
     config::AgentPaths,
     host::preflight::Tools,
@@ -21,7 +22,10 @@ use std::{
     ops::RangeInclusive,
     path::Path,
 };
-use types::{EnvId, InstanceId};
+use types::{
+    EnvId, InstanceId,
+    network::{IPV4_RANGES, IpPrefix},
+};
 
 /// The prefix length of an automatic range: 4,093 instances.
 const BITS: u8 = 20;
@@ -38,6 +42,8 @@ const NETWORKS: [(Ipv4Addr, u8); 5] = [
 ];
 /// Routes with a shorter prefix are default routes. Some VPNs use one for each half of the address space.
 const EVERYWHERE: u8 = 7;
+/// Routes with a shorter prefix, such as that of a VPN to 10.0.0.0/8, summarise networks: the overlay may take a part.
+const LAN_BITS: u8 = 16;
 /// The metric of the *unreachable* route to each instance, with which connections fail immediately while it is down.
 pub(crate) const UNREACHABLE_METRIC: u32 = 8192;
 /// The interface groups of all agents have this bit. So they do not collide with groups that administrators use.
@@ -131,16 +137,21 @@ pub(crate) struct Route {
 }
 
 impl Route {
+    /// Whether it leads anywhere, instead of blocking packets.
+    fn leads(&self) -> bool {
+        !["unreachable", "blackhole", "prohibit", "throw"].contains(&&*self.kind)
+    }
+
     /// Its destination, unless it is a default route or blocks packets.
     fn network(&self) -> Option<Ipv4Net> {
-        let leads = !["unreachable", "blackhole", "prohibit", "throw"].contains(&&*self.kind);
         let network = self.dst.parse().or_else(|_| self.dst.parse::<Ipv4Addr>().map(Ipv4Net::from)).ok()?;
-        (leads && network.prefix_len() > EVERYWHERE).then_some(network)
+        (self.leads() && network.prefix_len() > EVERYWHERE).then_some(network)
     }
 
     /// Whether it was created by an agent with this range.
     fn is_own(&self, range: Ipv4Net) -> bool {
-        self.dev.starts_with("hf") || self.dst == gateway_of(range).to_string()
+        (self.dev.starts_with("hf") && !self.dev.starts_with(OVERLAY))
+            || self.dst == gateway_of(range).to_string()
     }
 }
 
@@ -158,7 +169,14 @@ fn choose(seed: u32, routes: &[Route]) -> Option<Ipv4Net> {
         let all = Ipv4Net::new(*first, *bits).expect("fewer than 32 bits").subnets(BITS);
         let all: Vec<Ipv4Net> = all.expect("they are larger").collect();
         let (before, after) = all.split_at(seed as usize % all.len());
-        after.iter().chain(before).copied().find(|range| conflict(*range, routes).is_none())
+        // The cluster may take one of these later.
+        let is_reserved =
+            |range: &Ipv4Net| IPV4_RANGES.iter().any(|all| all.contains(range.network().into()));
+        after
+            .iter()
+            .chain(before)
+            .copied()
+            .find(|range| !is_reserved(range) && conflict(*range, routes).is_none())
     })
 }
 
@@ -249,6 +267,61 @@ pub(crate) fn routes_now() -> Vec<Route> {
     let Ok(ip) = crate::host::preflight::find("ip", "iproute2") else { return Vec::new() };
     let listed = command::run_blocking(&ip, &ROUTES);
     listed.ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+/// The networks of both families that this host has addresses in or routes to, each with its interface. Routes of
+/// Holdfast are left out. Empty if `ip` fails. Blocks.
+pub fn host_networks() -> BTreeMap<IpPrefix, String> {
+    /// [`Route`] has an IPv4 gateway.
+    #[derive(Deserialize)]
+    struct Listed {
+        dst: String,
+        #[serde(default)]
+        dev: String,
+        #[serde(default, rename = "type")]
+        kind: String,
+    }
+    let list = |family: &str| -> Option<Vec<Listed>> {
+        let ip = crate::host::preflight::find("ip", "iproute2").ok()?;
+        let text = command::run_blocking(&ip, &["-json", family, "route", "show", "table", "all"]).ok()?;
+        serde_json::from_str(&text).ok()
+    };
+    let network = |Listed { dst, dev, kind }: Listed| {
+        let route = Route { dst, dev, kind, gateway: None };
+        let single = |length: u8| format!("{}/{length}", route.dst).parse::<IpPrefix>();
+        let network = route.dst.parse().or_else(|_| single(128)).or_else(|_| single(32)).ok()?;
+        let counts = route.leads() && network.length() > EVERYWHERE && !route.dev.starts_with("hf");
+        counts.then(|| (network, format!("on {}", route.dev)))
+    };
+    let mut all: Vec<(IpPrefix, String)> =
+        ["-4", "-6"].into_iter().filter_map(list).flatten().filter_map(network).collect();
+    // The largest are kept, on a router with a full table.
+    all.sort_by_key(|(network, _)| network.length());
+    all.into_iter().take(types::limits::HOST_NETWORKS).collect()
+}
+
+/// The IPv4 prefixes of nodes that a route into the overlay would take from a network of this host, each with a message.
+/// Only joining hosts are checked at their enrolment, and networks may be added later.
+pub(crate) async fn overlaps(prefixes: impl Iterator<Item = &String>) -> BTreeMap<String, String> {
+    let prefixes: Vec<Ipv4Net> = prefixes.filter_map(|prefix| prefix.parse().ok()).collect();
+    let routes = tokio::task::spawn_blocking(routes_now).await.unwrap_or_default();
+    shadowing(&prefixes, &routes)
+}
+
+fn shadowing(prefixes: &[Ipv4Net], routes: &[Route]) -> BTreeMap<String, String> {
+    let counts = |route: &&Route| {
+        !route.dev.starts_with(OVERLAY)
+            && route.network().is_some_and(|network| network.prefix_len() >= LAN_BITS)
+    };
+    let routes: Vec<&Route> = routes.iter().filter(counts).collect();
+    let message = |prefix: &Ipv4Net| {
+        let by = conflict(*prefix, routes.iter().copied())?;
+        let text = format!(
+            "the node prefix {prefix} overlaps with a network of this host ({by}) and is not routed; set another --ipv4-range and join its node again"
+        );
+        Some((prefix.to_string(), text))
+    };
+    prefixes.iter().filter_map(message).collect()
 }
 
 impl AddressPool {
@@ -380,6 +453,11 @@ impl AddressPool {
         groups.values().map(|group| (*group, *group)).chain(allowed).collect()
     }
 
+    /// All instances with an address.
+    pub(crate) fn assigned(&self) -> BTreeMap<InstanceId, (EnvId, Endpoint)> {
+        self.assigned.lock().clone()
+    }
+
     /// All instances with an address, and their groups.
     pub(crate) fn groups_by_instance(&self) -> Vec<(InstanceId, u32)> {
         self.assigned.lock().iter().map(|(id, (_, endpoint))| (*id, endpoint.group)).collect()
@@ -499,6 +577,23 @@ mod tests {
         assert!(range == had && trouble.is_some_and(|text| text.contains("drain")));
         let after_reboot = RangeRequest { routes: &later, is_in_use: false, ..serving };
         assert_ne!(after_reboot.choose().expect("there is one").0, had, "nobody has an address of it");
+    }
+
+    #[test]
+    fn the_overlay_takes_no_network_from_its_host() {
+        let routes = [
+            route("10.64.5.0/24", "eth0", ""),
+            route("10.64.0.0/22", "hfw1", ""),
+            route("10.0.0.0/8", "vpn", ""),
+        ];
+        let found = shadowing(&[net("10.64.0.0/22"), net("10.64.4.0/22")], &routes);
+        assert_eq!(found.keys().collect::<Vec<_>>(), ["10.64.4.0/22"]);
+        assert!(found["10.64.4.0/22"].contains("10.64.5.0/24 on eth0"));
+        let vpn = [route("10.128.0.0/9", "vpn", "")];
+        assert!(
+            !net("10.64.0.0/12").contains(&choose(1024, &vpn).expect("there is one")),
+            "it is for the overlay"
+        );
     }
 
     fn addresses(range: &str) -> AddressPool {

@@ -5,6 +5,7 @@ mod forwarding;
 pub(crate) mod ipam;
 pub(crate) mod outbound_check;
 pub(crate) mod relay;
+mod remote;
 pub(crate) mod veth;
 
 use crate::{
@@ -15,15 +16,29 @@ use crate::{
 use firewall::{Access, Firewall};
 use ipam::{AddressPool, Endpoint, RangeError};
 use parking_lot::Mutex;
+use remote::RemoteAccess;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv6Addr,
 };
-use types::{EnvId, InstanceId};
+use types::{EnvId, InstanceId, network::Remote, plan::NodePlan};
 use veth::{InterfaceConfig, NetworkError};
 
 /// For each environment, the others that may connect to it.
 pub(crate) type AllowedEnvs = BTreeMap<EnvId, BTreeSet<EnvId>>;
+
+/// What a plan says about connections.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Policy {
+    allowed: AllowedEnvs,
+    remote: Remote,
+}
+
+impl Policy {
+    pub(crate) fn of(plan: &NodePlan) -> Self {
+        Self { allowed: plan.allowed.clone(), remote: plan.remote.clone() }
+    }
+}
 
 /// The network of all instances of one agent.
 #[derive(Debug)]
@@ -31,8 +46,7 @@ pub(crate) struct Network {
     pub(crate) addresses: AddressPool,
     firewall: Firewall,
     tools: Tools,
-    /// From the plan.
-    allowed: Mutex<AllowedEnvs>,
+    policy: Mutex<Policy>,
     /// URLs of the control plane's servers.
     servers: Mutex<Vec<String>>,
 }
@@ -47,33 +61,35 @@ impl Network {
         paths: &AgentPaths,
         config: &Config,
         instances: &[(InstanceId, EnvId)],
-        allowed: AllowedEnvs,
+        policy: Policy,
     ) -> Result<Self, RangeError> {
         let addresses = AddressPool::open(tools, paths, config.instance_range, instances).await?;
         let firewall = Firewall::new(tools.clone(), paths, config, &addresses);
-        let (allowed, servers) = (Mutex::new(allowed), Mutex::default());
-        Ok(Self { addresses, firewall, tools: tools.clone(), allowed, servers })
+        let (policy, servers) = (Mutex::new(policy), Mutex::default());
+        Ok(Self { addresses, firewall, tools: tools.clone(), policy, servers })
     }
 
     /// Checks the firewall and the addresses, and repairs the firewall. Instances cannot connect to these servers.
     pub(crate) async fn enforce_firewall(&self, servers: Vec<String>) {
         *self.servers.lock() = servers;
-        self.firewall.enforce(&self.addresses.groups_by_instance(), &self.access()).await;
+        self.firewall.enforce(&self.addresses.groups_by_instance(), || self.access()).await;
         self.addresses.check_overlap(&self.tools).await;
     }
 
     /// Applies which environments may connect to which.
-    pub(crate) async fn allow(&self, allowed: AllowedEnvs) {
-        *self.allowed.lock() = allowed;
-        if let Err(error) = self.firewall.apply(&self.access()).await {
+    pub(crate) async fn allow(&self, policy: Policy) {
+        *self.policy.lock() = policy;
+        if let Err(error) = self.firewall.apply(|| self.access()).await {
             tracing::error!(%error, "cannot update which environments may connect to each other");
         }
     }
 
     fn access(&self) -> Access {
-        let pairs = self.addresses.pairs(&self.allowed.lock());
+        let policy = self.policy.lock();
+        let pairs = self.addresses.pairs(&policy.allowed);
+        let remote = RemoteAccess::of(&policy.remote, &policy.allowed, &self.addresses.assigned());
         let servers = self.servers.lock().iter().filter_map(|url| firewall::socket_of(url)).collect();
-        Access { pairs, servers }
+        Access { pairs, servers, remote }
     }
 
     /// Whether the firewall was in force at the last check.
@@ -96,7 +112,7 @@ impl Network {
         address: Ipv6Addr,
         endpoint: Endpoint,
     ) -> Result<(), NetworkError> {
-        self.firewall.apply(&self.access()).await.map_err(NetworkError::NoFirewall)?;
+        self.firewall.apply(|| self.access()).await.map_err(NetworkError::NoFirewall)?;
         veth::connect(&self.tools, id, pid, self.interface(address, endpoint)).await
     }
 

@@ -19,7 +19,7 @@ use crate::{
     image::{ImageError, UnpackedImage},
     logs::Store,
     network::{
-        AllowedEnvs, Network,
+        Network, Policy,
         ipam::{Endpoint, RangeError},
         veth,
     },
@@ -134,12 +134,12 @@ impl Containers {
         paths: AgentPaths,
         cgroups: Cgroups,
         config: &Config,
-        allowed: AllowedEnvs,
+        policy: Policy,
         servers: Vec<String>,
     ) -> Result<Self, RangeError> {
         let env = |id| Some((id, Started::read(&paths.instance(id))?.spec.env_id));
         let known: Vec<_> = paths.on_disk().unwrap_or_default().into_iter().filter_map(env).collect();
-        let network = Network::open(&tools, &paths, config, &known, allowed).await?;
+        let network = Network::open(&tools, &paths, config, &known, policy).await?;
         network.enforce_firewall(servers).await;
         let logs = Arc::new(Store::new(paths.clone()));
         Ok(Self { tools, paths, cgroups, network, logs, max_open_files: max_open_files() })

@@ -8,8 +8,8 @@ use crate::{
     EnrolRequest, Enrolled, EnvRow, EnvStatus, EventPage, EventRow, Explanation, InstanceRow,
     JoinTokenRequest, KeyRotated, LayerRow, LeaseAnswer, Live, LogList, LoginAnswer, LoginRequest, LogsAsk,
     MemberJoinRequest, MemberJoinSecret, NamespaceChange, NamespaceRequest, NamespaceRow, NodeCertificates,
-    NodeImages, NodeRegistry, NodeRow, NodeSecrets, OwnTokenRequest, PasswordChange, PersonChange,
-    PersonIdentity, PersonRequest, PersonRow, PlanAnswer, PublicationRow, Ready, RebuildAnswer,
+    NodeImages, NodeRegistry, NodeRow, NodeSecrets, NodeSettings, OwnTokenRequest, PasswordChange,
+    PersonChange, PersonIdentity, PersonRequest, PersonRow, PlanAnswer, PublicationRow, Ready, RebuildAnswer,
     RegistryLoginRequest, RegistryRow, RejectRequest, ReleaseRow, ReportAnswer, ReportRequest, RequestState,
     RestartRequest, RevealRequest, RollbackRequest, RolloutAnswer, RolloutRequest, RouteRow, ScaleRequest,
     ScheduleRequest, SchemaAnswer, SchemaRequest, SecretsRequest, SecretsRollbackRequest, SecretsStatus,
@@ -101,6 +101,10 @@ operations! {
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets/reveal", Deploy);
     /// List the routes of an org
     ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read);
+    /// Get the hosts of an org's routes and the addresses of the edges
+    DNS: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns", May(Read)).by_leader();
+    /// Look up those hosts and connect to those edges from the server
+    DNS_CHECK: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns/check", May(ReadServer)).by_leader();
     /// The names of an org with their certificates
     CERTIFICATES: List<CertificateRow> = list("/v1/orgs/{org}/certificates", Read);
     /// Upload a certificate with its key
@@ -121,10 +125,16 @@ operations! {
     IMAGES: List<NodeImages> = list("/v1/images", ReadServer);
     /// Drain a node
     NODE_DRAIN: Order = order("/v1/nodes/{node}/drain", Operate);
+    /// Change the labels or the drain limit of a node
+    NODE_SETTINGS: Write<NodeSettings> = write("/v1/nodes/{node}/settings", Operate);
     /// Activate a node
     NODE_ACTIVATE: Order = order("/v1/nodes/{node}/activate", Operate);
+    /// Replace the WireGuard key of a node
+    NODE_ROTATE_KEY: Order = order("/v1/nodes/{node}/rotate-key", Operate);
     /// Disable a node and stop its instances immediately
     NODE_DISABLE: Act = guarded("/v1/nodes/{node}/disable");
+    /// Confirm that an offline node is switched off, so that all its instances are replaced
+    NODE_CONFIRM_LOST: Act = guarded("/v1/nodes/{node}/confirm-lost");
     /// Remove a disabled node and its credential
     NODE_REMOVE: Act = guarded("/v1/nodes/{node}/remove");
     /// List tokens
@@ -137,6 +147,8 @@ operations! {
     JOIN_TOKENS: Write<JoinTokenRequest> = write("/v1/join-tokens", Operate);
     /// Enrol a node
     ENROL: Operation<EnrolRequest, Enrolled> = post("/v1/enrol", Open).with_verdict();
+    /// Get the state of the calling node
+    NODE_STATUS: One<NodeRow> = get("/v1/node/status", Node).by_leader();
     /// Stream an agent's plans and log requests
     AGENT_STREAM: Stream<data_plane::NodePlan> =
         stream::<_, data_plane::NodePlan>("/v1/node/agent-stream", Node).or::<LogsAsk>()
@@ -159,6 +171,12 @@ operations! {
             .query(&["after", "log", "epoch", "prefix", "wait"]);
     /// Report the namespace release of the node's instances
     NODE_CONFIG_HEARD: Operation<ClientWord, ClientHeard> = post("/v1/node/config/{org}/{namespace}", Node);
+    /// Wait for the node's next overlay plan
+    NODE_OVERLAY: One<data_plane::OverlayPlan> =
+        get("/v1/node/overlay", Node).by_asked().query(&["after", "cluster", "epoch", "event", "poll"]);
+    /// Report the node's WireGuard key, endpoint and links
+    NODE_OVERLAY_REPORT: Operation<crate::OverlayReport> =
+        nothing("/v1/node/overlay", Node).body::<crate::OverlayReport>();
     /// Renew a lease
     LEASE: Operation<data_plane::Lease, LeaseAnswer> = post("/v1/node/lease", Node);
     /// Report instance transitions

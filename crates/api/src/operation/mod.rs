@@ -213,6 +213,8 @@ pub mod data_plane {
         NodePlan
         /// The routing table of an edge.
         EdgePlan
+        /// The peers of a node in the overlay network.
+        OverlayPlan
     }
 }
 

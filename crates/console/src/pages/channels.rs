@@ -26,8 +26,10 @@ pub(crate) static ACTIONS: &[Action] = &[
                 Kind::Choice(&[("slack", "Slack or compatible"), ("webhook", "JSON")]),
             ),
             Field::new("secret_url", "URL", Kind::Password("off")),
-            Field::new("alerts", "Alerts", Kind::Words)
-                .initial("deploy.failed backup.failed node.offline certificate.expiring"),
+            Field::new("alerts", "Alerts", Kind::Words).initial(
+                "deploy.failed backup.failed node.offline certificate.expiring edge.down overlay.partition \
+                     drain.stuck scheduler.suspicion scheduler.move_limit scheduler.restarted",
+            ),
         ]),
     Action::new("test-channel", "Send a test notification", &routes::CHANNEL_TEST)
         .command("channels test {channel}")

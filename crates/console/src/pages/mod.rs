@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod environments;
 pub(crate) mod events;
+mod hosts;
 pub(crate) mod logs;
 pub(crate) mod nodes;
 pub(crate) mod overview;

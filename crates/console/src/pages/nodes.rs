@@ -1,6 +1,6 @@
 //! Nodes: their state, what is free on them and which plan they have.
 
-use super::next_page;
+use super::{hosts, next_page};
 use crate::{
     actions::Action,
     components::{maybe_time, or_dash, size, table},
@@ -10,8 +10,11 @@ use crate::{
 };
 use api::{NodeRow, routes};
 use axum::response::Response;
-use maud::html;
+use maud::{Markup, html};
 use types::plan::NodeRole;
+
+/// Rows of the table of links.
+const LINKS: usize = 150;
 
 const NODE: Field = Field::new("node", "Node", Kind::Choice(&[]));
 
@@ -27,6 +30,13 @@ pub(crate) static ACTIONS: &[Action] = &[
     Action::new("disable", "Disable a node", &routes::NODE_DISABLE)
         .command("nodes disable {node} --reason {reason}")
         .note("Stops its instances immediately, even if no other node can replace them.")
+        .fields(&[NODE, REASON])
+        .confirm("{node}"),
+    Action::new("confirm-lost", "Confirm that a node is lost", &routes::NODE_CONFIRM_LOST)
+        .command("nodes confirm-lost {node} --reason {reason}")
+        .note(
+            "Only for an offline node that is switched off. All its instances are replaced, unique ones too.",
+        )
         .fields(&[NODE, REASON])
         .confirm("{node}"),
     Action::new("remove-node", "Remove a node", &routes::NODE_REMOVE)
@@ -47,10 +57,19 @@ pub(crate) async fn show(page: PageContext) -> Response {
         let forms = Forms::default().choices("node", names);
         html! {
             h1 { "Nodes" }
+            (hosts::drawing(&nodes.rows))
             (table("nodes", "Nodes", "none", &nodes.rows, &[
                 ("Node", &|node| html! { (node.name) br; span .id { (node.id) } }),
-                ("State", &|node| html! { (node.state) }),
+                ("State", &|node| html! {
+                    (node.state) @if node.is_ready() { ", ready" }
+                    @if let Some(drain) = &node.drain { br; (drain) }
+                }),
                 ("Roles", &|node| html! { (roles(node)) }),
+                ("Labels", &|node| or_dash(Some(types::labels_text(&node.labels)).filter(|text| !text.is_empty()))),
+                ("Instances", &|node| html! {
+                    @if node.instances.is_empty() { "none" }
+                    @for (process, count) in &node.instances { (count) " × " (process) br; }
+                }),
                 ("Memory allocated", &|node| html! { (size(node.used.memory)) " of " (size(node.capacity.memory)) }),
                 ("CPU allocated", &|node| html! { (node.used.cpu) " of " (node.capacity.cpu) }),
                 ("Last heartbeat", &|node| maybe_time(node.last_seen, page.now, "none since this server started")),
@@ -61,9 +80,11 @@ pub(crate) async fn show(page: PageContext) -> Response {
                 ("Problems", &|node| html! {
                     @if let Some(short) = &node.pressure { "takes no new instances: " (short) ". " }
                     @if let Some(foreign) = &node.apart { (foreign) }
-                    @if node.pressure.is_none() && node.apart.is_none() { "none" }
+                    @if let Some(why) = &node.overlay_error { " no overlay: " (why) }
+                    @if node.pressure.is_none() && node.apart.is_none() && node.overlay_error.is_none() { "none" }
                 }),
             ]))
+            (links(&nodes.rows))
             (next_page(&page, nodes.next.as_deref()))
             (forms.show(&page, ACTIONS))
         }
@@ -71,7 +92,31 @@ pub(crate) async fn show(page: PageContext) -> Response {
     page.render("Nodes", Refresh::OnEventsAndTimer, content)
 }
 
-fn roles(node: &NodeRow) -> String {
+/// The links of the overlay, those that are down first.
+fn links(nodes: &[NodeRow]) -> Markup {
+    let mut links: Vec<_> =
+        nodes.iter().flat_map(|node| node.links.iter().map(move |link| (&node.name, link))).collect();
+    links.sort_by_key(|(_, link)| link.is_up());
+    let caption = match links.len() > LINKS {
+        true => format!("Links: {LINKS} of {}", links.len()),
+        false => "Links".to_owned(),
+    };
+    table(
+        "links",
+        &caption,
+        "none; they connect hosts when there are several",
+        links.iter().take(LINKS),
+        &[
+            ("Link", &|(from, link)| html! { (from) " to " (link.peer) }),
+            ("Round trip", &|(_, link)| or_dash(hosts::round_trip(link))),
+            ("Loss", &|(_, link)| html! { (link.loss_percent) " %" }),
+            ("MTU", &|(_, link)| or_dash(link.mtu)),
+            ("Problem", &|(_, link)| html! { (link.error.as_deref().unwrap_or("none")) }),
+        ],
+    )
+}
+
+pub(super) fn roles(node: &NodeRow) -> String {
     let name = |role: &NodeRole| match role {
         NodeRole::Agent => "agent",
         NodeRole::Edge => "edge",

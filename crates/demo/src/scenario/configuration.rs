@@ -89,7 +89,7 @@ impl Scenario {
             return Err(Failure(format!("ann's approval of what she wrote was answered with {no}")));
         }
         println!("   ann cannot approve it herself: {}", no["detail"].as_str().unwrap_or_default());
-        self.summary.config_seen_ms = self.publish(&change, "hello")?;
+        self.summary.config_seen_ms = Some(self.publish(&change, "hello")?);
         if self.platform.running() != before {
             return Err(Failure("an instance was restarted for a new value".into()));
         }

@@ -14,7 +14,7 @@ const FAR: &str = "198.51.100.2/30";
 /// The address of the server on the other machine, which is a copy of the demo app.
 pub(super) const OUTSIDE: &str = "198.51.100.2:8080";
 /// The name of the database.
-pub(super) const DATABASE: &str = "redis.store.internal:6379";
+pub const DATABASE: &str = "redis.store.internal:6379";
 
 /// The other machine.
 pub struct Outside {
@@ -56,11 +56,19 @@ impl Drop for Outside {
 impl Scenario {
     /// Deploys the database as a separate app that allows connections from the demo app.
     pub(super) fn deploy_database(&self, layout: &Path) -> Outcome {
-        say("deploy redis, as Debian packages it, as another app");
-        let settings = ["--config.cmd", "redis-server", "--config.user", "redis"];
-        Debian { packages: &["redis-server"], files: &[], config: &settings }.build(layout, "redis")?;
-        let manifest = format!(
-            r#"schema = 1
+        let receipt = self.platform.apply(&database(layout)?)?.executed()?;
+        println!("{}", indent(&receipt.stdout));
+        Ok(())
+    }
+}
+
+/// Builds the image of the database, and returns its manifest.
+pub fn database(layout: &Path) -> Outcome<String> {
+    say("deploy redis, as Debian packages it, as another app");
+    let settings = ["--config.cmd", "redis-server", "--config.user", "redis"];
+    Debian { packages: &["redis-server"], files: &[], config: &settings }.build(layout, "redis")?;
+    Ok(format!(
+        r#"schema = 1
 app = "store"
 
 [image]
@@ -77,12 +85,8 @@ stable = "200ms"
 [network]
 allow_from = ["demo/prod"]
 "#,
-            layout.display()
-        );
-        let receipt = self.platform.apply(&manifest)?.executed()?;
-        println!("{}", indent(&receipt.stdout));
-        Ok(())
-    }
+        layout.display()
+    ))
 }
 
 /// The environment variables of the demo app.

@@ -39,6 +39,7 @@ impl State {
     /// Frees its name. It stays, with nothing wanted, until its last instance is gone: the plans of agents
     /// still name it.
     pub(crate) fn delete_env(&mut self, envelope: &Envelope, id: EnvId) {
+        self.end_relations(envelope, id);
         let Some(env) = self.envs.get(&id) else { return };
         let key = (env.app, env.name.clone());
         if self.env_names.get(&key) == Some(&id) {
@@ -73,6 +74,7 @@ impl State {
         }
         let Some(env) = self.envs.remove(&id) else { return };
         env.releases.iter().for_each(|release| drop(self.releases.remove(release)));
+        self.forget_marks(id);
         self.forget_app(env.app);
     }
 

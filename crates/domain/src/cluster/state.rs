@@ -40,6 +40,7 @@ impl State {
             Event::ClusterCreated { cluster } => self.cluster.clone_from(cluster),
             Event::HorizonMoved { to } => self.requests.move_horizon(*to),
             Event::FormatRaised { format } => self.format = self.format.max(*format),
+            Event::PrefixesAssigned { ranges, ipv4 } => self.apply_prefixes(envelope, *ranges, ipv4),
             Event::BackupNoted { note } => self.backups.apply(note, envelope),
             Event::ClockCorrected { to, horizon, spent, .. } => {
                 self.apply_corrected(envelope, *to, *horizon, spent);

@@ -10,6 +10,7 @@ use crate::{
     command::Context,
     decide::{Decision, at_most, conflict, done, missing},
     event::Event,
+    plan::spare_host,
     rejection::Rejection,
     requests::Done,
     routes::{
@@ -92,7 +93,14 @@ fn created(
     (manifest, image): (&Manifest, &PinnedImage),
     content: [u8; 32],
 ) -> Result<Event, Rejection> {
-    if state.format < 4 && manifest.has_http() {
+    if state.format < 4 && !manifest.network.ipv4 {
+        return Err(Rejection::NotUpgraded);
+    }
+    let has_rules = |process: &Process| process.placement != Default::default();
+    if state.format < 4 && (manifest.has_http() || manifest.processes.values().any(has_rules)) {
+        return Err(Rejection::NotUpgraded);
+    }
+    if state.format < 4 && manifest.processes.values().any(|process| process.unique) {
         return Err(Rejection::NotUpgraded);
     }
     let (manifest, image) = (Box::new(manifest.clone()), image.clone());
@@ -115,6 +123,7 @@ fn apply(
     requirements::config(state, org, manifest)?;
     let Target { app, env, mut events } = place(state, org, &manifest.app, env_name, context)?;
     let existing = state.envs.get(&env);
+    spare_host::check(state, (org, env), (manifest, state.replicas(existing.map(Arc::as_ref), manifest)))?;
     let content = content(manifest, image);
     let is_same = |id: &ReleaseId| state.releases.get(id).is_some_and(|known| known.content == content);
     let same = existing.and_then(|found| found.releases.iter().rev().copied().find(is_same));
@@ -225,6 +234,14 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
         return Err(Rejection::NoSuchProcess { process: process.clone(), known });
     }
     at_most(format!("replicas of {process}"), replicas, limits::REPLICAS)?;
+    if replicas > 1 && State::declares_unique(state.release_of(env.target()), process) {
+        return Err(conflict(format!("process {process}"), "unique", "have more than one instance"));
+    }
+    if let Some((org, manifest)) = state.org_of(id).zip(manifest) {
+        let mut counts = state.replicas(Some(env), manifest);
+        counts.insert(process.clone(), replicas);
+        spare_host::check(state, (org, id), (manifest, counts))?;
+    }
     let serves_so = env.scale.get(process).is_none_or(|has| *has == replicas);
     let is_so = serves_so && state.wanted(env).get(process) == Some(&replicas);
     let decision = match is_so {

@@ -16,6 +16,12 @@ use types::{
     plan::Reason,
 };
 
+/// The number of instances of a process. Scaling from before it became unique does not count.
+fn capped(process: &types::manifest::Process, scaled: Option<&u32>) -> u32 {
+    let count = scaled.copied().unwrap_or(process.replicas);
+    if process.unique { count.min(1) } else { count }
+}
+
 impl State {
     /// The release of a deploy.
     pub fn release_of(&self, deploy: Option<DeployId>) -> Option<&Arc<Release>> {
@@ -41,7 +47,7 @@ impl State {
                 before.processes.get(name).is_some_and(|before| before.replicas == process.replicas)
             });
             let kept = same.and_then(|(_, scale)| scale.get(name));
-            (name.clone(), kept.copied().unwrap_or(process.replicas))
+            (name.clone(), capped(process, kept))
         };
         manifest.processes.iter().map(one).collect()
     }
@@ -53,7 +59,7 @@ impl State {
         let scale = own.map_or(&env.scale, |deploy| &deploy.scale);
         let processes = self.release_of(target).map(|release| &release.manifest.processes);
         let number = |(name, process): (&Name, &types::manifest::Process)| {
-            (name.clone(), scale.get(name).copied().unwrap_or(process.replicas))
+            (name.clone(), capped(process, scale.get(name)))
         };
         processes.into_iter().flatten().map(number).collect()
     }
@@ -122,7 +128,9 @@ impl State {
         let before = allowed(self);
         self.step_environment(envelope);
         // Nodes get new plans even if no instance changes.
-        if let Some(env) = env.filter(|_| allowed(self) != before) {
+        let after = allowed(self);
+        if let Some(env) = env.filter(|_| after != before) {
+            self.change_grants(envelope, env, &before.unwrap_or_default(), &after.unwrap_or_default());
             let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, found)| found.node).collect();
             nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
         }

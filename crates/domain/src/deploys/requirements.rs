@@ -25,13 +25,14 @@ pub(crate) fn room(
     if recreates || manifest.deploy.strategy == Strategy::Recreate {
         return Ok(());
     }
-    let nodes = || state.nodes.iter().filter(|(_, node)| node.takes_instances());
     // What drains is gone soon, and so is what a deploy leaves behind that is replaced itself.
     let serves = |found: &Instance| env.serving.is_some_and(|serving| state.is_as_of(found, serving));
     let remains = |found: &Instance| found.is_live() && (found.env != id || serves(found));
     for (name, process) in &manifest.processes {
         let wanted = process.memory.bytes();
-        if nodes().any(|(_, node)| node.free() >= process.memory) {
+        let is_allowed = |node: &Node| node.takes_instances() && process.placement.allows(&node.labels);
+        let nodes = || state.nodes.iter().filter(|(_, node)| is_allowed(node));
+        if process.unique || nodes().any(|(_, node)| node.free() >= process.memory) {
             continue;
         }
         let is_kept = |found: &Instance| {

@@ -6,6 +6,7 @@ use crate::{
     decide::{Decision, conflict, done, missing},
     event::Event,
     node_plans::ways,
+    nodes::NodeHealth,
     rejection::Rejection,
     state::{Instance, InstanceState, State},
 };
@@ -53,9 +54,20 @@ fn allocate(
         state.releases.get(&target.release).ok_or_else(|| missing(format!("release {}", target.release)))?;
     let wanted =
         release.manifest.processes.get(process).ok_or_else(|| missing(format!("process {process}")))?;
+    if let Some(rival) = state.rival(env, release, process) {
+        let is = format!("unique and instance {rival} may still run");
+        return Err(conflict(format!("process {process}"), is, "get another instance"));
+    }
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
     if !node.takes_instances() {
         return Err(conflict(format!("node {}", node.name), "not active", "take instances"));
+    }
+    if !wanted.placement.allows(&node.labels) {
+        return Err(conflict(
+            format!("node {}", node.name),
+            "without a required label",
+            "take this instance",
+        ));
     }
     if node.free() < wanted.memory {
         let node_name = node.name.to_string();
@@ -99,14 +111,21 @@ fn check(
 
 /// Rejects draining an instance while fewer others than wanted serve the routes that lead to it. The planner
 /// counts closer, by what edges have acknowledged; between its look and this decision others may have failed.
-/// Evicted and recreated instances are not checked.
+/// Evicted, unique and recreated instances are not checked.
 fn needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Rejection> {
     if instance.state != InstanceState::Ready || state.is_evicted(instance) {
         return Ok(());
     }
     let Some(env) = state.envs.get(&instance.env) else { return Ok(()) };
-    let stays = |target| state.is_as_of(instance, target) && takes_instances(state, instance.node);
-    if state.strategy(env) == Strategy::Recreate && !state.placed_for(env).is_some_and(stays) {
+    let stays = |target| {
+        state.is_as_of(instance, target)
+            && takes_instances(state, instance.node)
+            && !state.misplaced(instance.env).contains(&id)
+    };
+    let is_unique = state.is_unique(instance)
+        || State::declares_unique(state.release_of(state.placed_for(env)), &instance.process);
+    let stops_first = is_unique || state.strategy(env) == Strategy::Recreate;
+    if stops_first && !state.placed_for(env).is_some_and(stays) {
         return Ok(());
     }
     // What the target does not have is not wanted.
@@ -163,6 +182,9 @@ fn lose(state: &State, id: InstanceId) -> Result<Decision, Rejection> {
     let instance = find(state, id)?;
     if !instance.is_live() {
         return Ok(Decision::default());
+    }
+    if state.nodes.get(&instance.node).is_some_and(|node| node.health == NodeHealth::Reachable) {
+        return Err(conflict(format!("instance {id}"), "on a node that has returned", "be given up"));
     }
     Ok(done(vec![Event::InstanceLost { instance: id }], "lost with its node"))
 }

@@ -103,6 +103,8 @@ pub struct Instance {
     pub node: NodeId,
     /// Its own address.
     pub address: Ipv6Addr,
+    /// Its place in the IPv4 prefix of its node; none if that was full.
+    pub host_number: Option<u16>,
     /// The memory it holds on the node.
     pub memory: ByteSize,
     /// The processor share it asks for.
@@ -214,6 +216,7 @@ impl State {
             deploy,
             node,
             address,
+            host_number: self.take_host_number(node),
             memory,
             cpu,
             state: Allocated,
@@ -234,6 +237,7 @@ impl State {
         self.instances.insert(instance, Arc::new(made));
         self.env_instances.insert((env, instance));
         self.node_instances.insert((node, instance));
+        self.add_hosted(envelope, env, node);
         self.touch_node(envelope, node);
         self.charge(node, memory, cpu, Charge::Take);
         self.touch_env(env, envelope);
@@ -292,6 +296,9 @@ impl State {
         if was_target != (to == Ready) && routed {
             self.edge_generation = self.generation_of(envelope.id);
         }
+        if was_target != (to == Ready) {
+            self.touch_remote(envelope, env, node);
+        }
         let routed = self.edge_generation;
         let Some(found) = self.instances.get_mut(&id) else { return };
         let instance = Arc::make_mut(found);
@@ -344,6 +351,7 @@ impl State {
         if let Some(gone) = self.instances.remove(&id) {
             self.env_instances.remove(&(gone.env, id));
             self.node_instances.remove(&(gone.node, id));
+            self.remove_hosted(envelope, gone.env, gone.node);
             self.touch_node(envelope, gone.node);
             self.touch_env(gone.env, envelope);
             self.forget_env(gone.env);

@@ -4,15 +4,16 @@ use super::{NodeCommand, NodeHealth};
 use crate::{
     command::Context,
     confirmation::{Confirmed, Content},
-    decide::{Decision, conflict, done, missing},
+    decide::{Decision, at_most, conflict, done, missing},
     event::{Event, Role},
+    network::prefixes::{self, Addressing},
     rejection::Rejection,
     state::{Node, NodeState, State},
     tokens::{create, usable},
 };
-use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 use types::{
-    Name, NodeId, TokenId,
+    Labels, Name, NodeId, TokenId, labels_text, limits,
     plan::{Capacity, NodeRole},
 };
 
@@ -20,8 +21,16 @@ use types::{
 pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) -> Result<Decision, Rejection> {
     match command {
         NodeCommand::CreateJoin { token } => Ok(create(None, Role::Join, token, context)),
-        NodeCommand::Enrol { join, name, roles, capacity, credential } => {
-            enrol(state, *join, (name, roles, *capacity), *credential, context)
+        NodeCommand::Enrol { join, name, roles, capacity, labels, addressing, credential } => {
+            let mut decision =
+                enrol(state, *join, (name, roles, *capacity), addressing, *credential, context)?;
+            if let Some(node) = decision.done.node.filter(|_| !labels.is_empty()) {
+                decision.events.push(configured(state, node, labels.clone(), limits::DRAIN_PARALLEL)?);
+            }
+            Ok(decision)
+        }
+        NodeCommand::Configure { node, set, remove, drain_parallel } => {
+            configure(state, *node, (set, remove), *drain_parallel)
         }
         NodeCommand::Drain { node } => drain(state, *node),
         NodeCommand::Activate { node } => activate(state, *node),
@@ -36,6 +45,7 @@ fn enrol(
     state: &State,
     join: TokenId,
     (name, roles, capacity): (&Name, &BTreeSet<NodeRole>, Capacity),
+    addressing: &Addressing,
     credential: [u8; 32],
     context: &Context,
 ) -> Result<Decision, Rejection> {
@@ -45,8 +55,8 @@ fn enrol(
     }
     let node = NodeId::from_parts(context.now, context.dice(0));
     let token = TokenId::from_parts(context.now, context.dice(1));
-    let prefix = free_prefix(state, context);
-    let events = vec![
+    let (prefix, assigned) = prefixes::assign(state, (node, roles), addressing, context)?;
+    let mut events = vec![
         Event::NodeEnrolled { node, name: name.clone(), roles: roles.clone(), capacity, prefix, join },
         Event::TokenCreated {
             token,
@@ -59,25 +69,52 @@ fn enrol(
         },
         Event::NodeActivated { node },
     ];
+    events.extend(assigned);
     Ok(done(events, format!("enrolled node {name}")).with_node(node))
-}
-
-/// A /64 of the unique local range (RFC 4193) that no other node has: `fd`, 56 random bits.
-fn free_prefix(state: &State, context: &Context) -> Ipv6Addr {
-    (2..)
-        .map(|nth| {
-            let random = context.dice(nth).to_be_bytes();
-            let mut bytes = [0; 16];
-            bytes[0] = 0xfd;
-            bytes[1..8].copy_from_slice(&random[..7]);
-            Ipv6Addr::from(bytes)
-        })
-        .find(|prefix| state.nodes.values().all(|node| node.prefix != *prefix))
-        .expect("there are more prefixes than nodes")
 }
 
 fn find(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejection> {
     state.nodes.get(&id).ok_or_else(|| missing(format!("node {id}")))
+}
+
+/// The event that gives a node these labels and this drain limit.
+fn configured(state: &State, node: NodeId, labels: Labels, drain_parallel: u32) -> Result<Event, Rejection> {
+    at_most("labels of a node", labels.len(), limits::NODE_LABELS)?;
+    at_most("instances that move at a time", drain_parallel, limits::DRAIN_PARALLEL_MAX)?;
+    if drain_parallel == 0 {
+        return Err(Rejection::Invalid { what: "the drain limit".to_owned(), why: "must be at least 1" });
+    }
+    if state.format < 4 {
+        return Err(Rejection::NotUpgraded);
+    }
+    Ok(Event::NodeConfigured { node, labels, drain_parallel })
+}
+
+/// Changes labels and the drain limit. The planner then moves instances that require a label which is gone.
+fn configure(
+    state: &State,
+    id: NodeId,
+    (set, remove): (&Labels, &BTreeSet<Name>),
+    drain_parallel: Option<u32>,
+) -> Result<Decision, Rejection> {
+    let node = find(state, id)?;
+    if let Some(name) = remove.iter().find(|name| set.contains_key(*name)) {
+        return Err(Rejection::Invalid { what: format!("label {name}"), why: "is both set and removed" });
+    }
+    let mut labels = node.labels.clone();
+    labels.retain(|name, _| !remove.contains(name));
+    labels.extend(set.clone());
+    let summary = match drain_parallel {
+        Some(count) => format!("a drain of node {} moves {count} at a time", node.name),
+        None if labels.is_empty() => format!("node {} has no labels", node.name),
+        None => format!("node {} has the labels {}", node.name, labels_text(&labels)),
+    };
+    let drain_parallel = drain_parallel.unwrap_or(node.drain_parallel);
+    let events = match (&labels, drain_parallel) == (&node.labels, node.drain_parallel) {
+        true => Vec::new(),
+        false => vec![configured(state, id, labels, drain_parallel)?],
+    };
+    Ok(done(events, summary).with_node(id))
 }
 
 /// Nothing new on the node from now on.

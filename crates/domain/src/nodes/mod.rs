@@ -11,7 +11,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use types::{
-    Name, NodeId, TokenId,
+    Labels, Name, NodeId, TokenId,
     plan::{Capacity, NodeRole},
 };
 
@@ -32,7 +32,17 @@ pub enum NodeCommand {
     /// Makes a token that enrols one node.
     CreateJoin { token: NewToken },
     /// A node presents a join token and gets its credential.
-    Enrol { join: TokenId, name: Name, roles: BTreeSet<NodeRole>, capacity: Capacity, credential: [u8; 32] },
+    Enrol {
+        join: TokenId,
+        name: Name,
+        roles: BTreeSet<NodeRole>,
+        capacity: Capacity,
+        labels: Labels,
+        addressing: crate::Addressing,
+        credential: [u8; 32],
+    },
+    /// Sets and removes labels, and sets how many instances move at a time when the node is drained.
+    Configure { node: NodeId, set: Labels, remove: BTreeSet<Name>, drain_parallel: Option<u32> },
     /// The node takes no new instances, and the present ones move away.
     Drain { node: NodeId },
     /// The node takes instances again.

@@ -9,7 +9,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 use types::{
-    ByteSize, EventId, Generation, InstanceId, MilliCpu, Name, NodeId, TokenId,
+    ByteSize, EventId, Generation, InstanceId, Labels, MilliCpu, Name, NodeId, TokenId, limits,
     plan::{Capacity, NodeRole},
 };
 
@@ -47,17 +47,25 @@ pub struct Node {
     pub roles: BTreeSet<NodeRole>,
     /// What it can give.
     pub capacity: Capacity,
+    /// What placement rules select it by.
+    pub labels: Labels,
+    /// How many instances move at a time while it is drained.
+    pub drain_parallel: u32,
     /// Memory caps placed on it.
     pub used: ByteSize,
     /// Processor shares placed on it.
     pub cpu_used: MilliCpu,
     /// The /64 its instances' addresses come from.
     pub prefix: Ipv6Addr,
+    /// The IPv4 prefix by which other hosts know its instances; none while it is the only agent.
+    pub ipv4: Option<types::network::IpPrefix>,
+    /// How many host numbers of that prefix were taken or skipped so far.
+    pub host_numbers: u64,
     /// Where it is in its life.
     pub state: NodeState,
     /// Whether its leases are current.
     pub health: NodeHealth,
-    /// The event that last changed its plan.
+    /// The event that last changed its own part of its plan; see [`State::plan_generation`].
     pub generation: Generation,
     /// The event that last changed the node itself.
     pub changed: EventId,
@@ -94,9 +102,13 @@ impl State {
                 name,
                 roles,
                 capacity,
+                labels: Labels::new(),
+                drain_parallel: limits::DRAIN_PARALLEL,
                 used: ByteSize::default(),
                 cpu_used: MilliCpu::default(),
                 prefix,
+                ipv4: None,
+                host_numbers: 0,
                 state: NodeState::Enrolled,
                 health: NodeHealth::Reachable,
                 generation,
@@ -104,6 +116,7 @@ impl State {
                 sequence: envelope.sequence,
             };
             self.nodes.insert(id, Arc::new(made));
+            self.note_prefix(envelope, id);
             return self.kill_token(join);
         }
         let Some(node) = self.nodes.get_mut(&id).map(Arc::make_mut) else { return };
@@ -112,6 +125,9 @@ impl State {
         match envelope.event {
             Event::NodeActivated { .. } => node.go(NodeState::Active),
             Event::NodeDraining { .. } => node.go(NodeState::Draining),
+            Event::NodeConfigured { ref labels, drain_parallel, .. } => {
+                (node.labels, node.drain_parallel) = (labels.clone(), drain_parallel);
+            }
             Event::NodeDisabled { .. } => node.go(NodeState::Disabled),
             Event::NodeHealthChanged { health, .. } => node.health = health,
             Event::NodeRemoved { .. } => return self.remove_node(envelope, id),
@@ -134,6 +150,7 @@ impl State {
         let credentials: Vec<TokenId> =
             self.tokens.iter().filter(|(_, token)| token.node == Some(id)).map(|(token, _)| *token).collect();
         credentials.into_iter().for_each(|token| self.kill_token(token));
+        self.note_prefix(envelope, id);
         if let Some(node) = self.nodes.remove(&id)
             && self.node_names.get(&node.name) == Some(&id)
         {

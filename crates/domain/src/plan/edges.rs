@@ -12,7 +12,7 @@ use crate::{
     state::{NodeState, State},
 };
 use std::collections::BTreeSet;
-use types::{Generation, InstanceId, Name, NodeId, Timestamp, limits, plan::NodeRole};
+use types::{Generation, InstanceId, Name, NodeId, Timestamp, plan::NodeRole};
 
 /// Whether every edge that counts acts on a plan at least this new.
 pub fn let_go(state: &State, observed: &Observed, now: Timestamp, generation: Generation) -> bool {
@@ -37,7 +37,7 @@ pub(super) struct Edges {
 impl Edges {
     pub(super) fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
         let counted = edge_nodes(state, observed)
-            .filter(|(_, _, last)| now < last.plus(limits::LEASE_OFFLINE))
+            .filter(|(_, _, expiry)| now < *expiry)
             .map(|(id, name, _)| {
                 let seen = observed.edge(id).filter(|seen| fresh(Some(seen), now));
                 Edge {
@@ -80,14 +80,15 @@ impl Edges {
 }
 
 /// Why no silent edge is treated as dead: too many are silent. Draining nodes are not counted, so an operator declares
-/// an edge dead by draining it.
+/// an edge dead by draining it, or by confirming the loss of its node.
 fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
-    let active = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Active);
+    let active = |id: &NodeId| {
+        state.nodes.get(id).is_some_and(|node| node.state == NodeState::Active)
+            && !state.scheduler.is_lost(*id)
+    };
     let is_edge = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.roles.contains(&NodeRole::Edge));
     let all = state.nodes.keys().filter(|id| active(id) && is_edge(id)).count();
-    let heard = edge_nodes(state, observed)
-        .filter(|(id, _, last)| active(id) && now < last.plus(limits::LEASE_OFFLINE))
-        .count();
+    let heard = edge_nodes(state, observed).filter(|(id, _, expiry)| active(id) && now < *expiry).count();
     let silent = all - heard;
     (heard * 2 < all).then(|| {
         format!(
@@ -96,7 +97,7 @@ fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<Strin
     })
 }
 
-/// Edge nodes not known to be offline, with when each was last heard of.
+/// Edge nodes not known to be offline, with the end of each lease.
 pub(super) fn edge_nodes<'a>(
     state: &'a State,
     observed: &'a Observed,
@@ -105,5 +106,5 @@ pub(super) fn edge_nodes<'a>(
         .nodes
         .iter()
         .filter(|(_, node)| node.roles.contains(&NodeRole::Edge) && node.health == NodeHealth::Reachable)
-        .map(|(id, node)| (*id, &node.name, observed.last(observed.edge(*id))))
+        .map(|(id, node)| (*id, &node.name, observed.expiry(observed.edge(*id))))
 }

@@ -1,8 +1,10 @@
 //! Explains why the actual state differs from the desired one, from the facts that the planner uses.
 
 use super::{
-    Observed, fresh,
-    liveness::suspicion,
+    Observed,
+    explain_placement::{moving_text, spare_host_lines},
+    fresh,
+    liveness::move_hold,
     placement::Fleet,
     rollout::{ask, short, unfinished},
     survey::{Group, Mode, Replica, Survey},
@@ -57,6 +59,7 @@ pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -
     }
     route_lines(&survey, &mut lines);
     node_lines(&survey, &mut lines);
+    lines.extend(spare_host_lines(&survey));
     lines
 }
 
@@ -267,14 +270,20 @@ fn troubles(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Vec<String> 
     if let Some(text) = placing_text(survey, name, group) {
         texts.push(text);
     }
+    texts.extend(rival_text(survey, group));
+    texts.extend(moving_text(survey, name, group));
+    if !group.stranded.is_empty() {
+        texts.push(format!("{} on offline nodes, routed to until replaced", group.stranded.len()));
+    }
     if !group.old.is_empty() {
         texts.push(format!("{} old to be replaced", group.old.len()));
     }
     texts
 }
 
-fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
-    if survey.strategy == Strategy::Recreate && !group.old.is_empty() {
+/// Why what is missing of a process is not placed.
+pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
+    if (survey.strategy == Strategy::Recreate || group.unique) && !group.old.is_empty() {
         let unplaced = survey.unplaced_alone()?;
         return Some(format!("even without the old ones, which go on, {unplaced}"));
     }
@@ -297,7 +306,22 @@ fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<S
     Some(format!("{unplaced}{hint}"))
 }
 
-fn replica_text(survey: &Survey<'_>, replica: &Replica<'_>) -> String {
+/// What a unique process waits for before it starts again.
+fn rival_text(survey: &Survey<'_>, group: &Group<'_>) -> Option<String> {
+    let id = group.rival.filter(|_| (group.keep.len() as u32) < group.desired)?;
+    let node = survey.state.nodes.get(&survey.state.instances.get(&id)?.node)?;
+    let waits =
+        format!("it is unique: the next starts when {} reports that {} stopped", node.name, short(id));
+    Some(match node.health {
+        NodeHealth::Reachable => waits,
+        NodeHealth::Offline => {
+            format!("{waits}, or, if it is off, after holdfast nodes confirm-lost {}", node.name)
+        }
+    })
+}
+
+/// What an instance is doing, or waiting for.
+pub(super) fn replica_text(survey: &Survey<'_>, replica: &Replica<'_>) -> String {
     let instance = replica.instance;
     let node = survey.state.nodes.get(&instance.node);
     let mut text = format!("{} {}", short(replica.id), format!("{:?}", instance.state).to_lowercase());
@@ -378,7 +402,6 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
         here.filter(|(_, instance)| instance.holds_memory()).map(|(_, instance)| instance.node).collect();
     // Its edge may route this environment, and its agent run what this log does not know.
     nodes.extend(survey.observed.nodes.iter().filter(|(_, seen)| seen.apart.is_some()).map(|(id, _)| *id));
-    let suspicion = suspicion(survey.state, survey.observed, survey.now);
     for id in nodes {
         let Some(node) = survey.state.nodes.get(&id) else { continue };
         let pressure = survey.observed.agent(id).and_then(|seen| seen.pressure);
@@ -386,8 +409,9 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
         let (actual, why) = match (node.health, node.state, pressure) {
             _ if apart.is_some() => ("apart".to_owned(), apart.unwrap_or_default()),
             (NodeHealth::Offline, _, _) => {
+                let hold = move_hold(survey.state, survey.observed, (survey.env_id, id), survey.now);
                 let lost = "its instances are replaced where there is room".to_owned();
-                ("offline".to_owned(), suspicion.clone().unwrap_or(lost))
+                ("offline".to_owned(), hold.unwrap_or(lost))
             }
             (_, NodeState::Draining, _) => {
                 ("draining".to_owned(), "its instances move to other nodes".to_owned())

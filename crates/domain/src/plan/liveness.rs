@@ -1,93 +1,123 @@
-//! Nodes by their leases, instances of lost nodes, and the horizon of requests.
+//! Nodes by their leases, when the instances of offline ones may be replaced, and the horizon of requests.
 //!
-//! A lost node's instances are replaced only when there is somewhere else to run them, and not when
-//! most nodes seem lost at once: then it is more likely that this observer is cut off.
+//! An offline node may only be cut off from the control plane. Its instances therefore stay in the plans of edges until
+//! [`super::rollout`] has replaced them. Nothing is replaced when most nodes are silent at once: then it is more likely
+//! that this observer is cut off.
 
 use super::{Observed, Step, fresh};
-use crate::{InstanceCommand, NodeCommand, RequestCommand};
-use crate::{command::Command, nodes::NodeHealth, state::State};
-use types::{DurationMs, NodeId, Timestamp, limits, plan::NodeRole};
+use crate::{Alert, NodeCommand, RequestCommand};
+use crate::{
+    command::Command,
+    nodes::NodeHealth,
+    state::{Node, NodeState, State},
+};
+use types::{DurationMs, EnvId, NodeId, Timestamp, limits, plan::NodeRole};
 
 /// Between two moves of the horizon, so that it does not fill the log.
 const HORIZON_STEP: DurationMs = DurationMs::from_secs(600);
 
-/// When any role of a node was last heard of.
-fn last_heard(observed: &Observed, id: NodeId) -> Timestamp {
-    observed.last(observed.agent(id)).max(observed.last(observed.edge(id)))
-}
-
-fn silent(observed: &Observed, id: NodeId, now: Timestamp) -> bool {
-    now >= last_heard(observed, id).plus(limits::LEASE_OFFLINE)
-}
-
-/// Why no instance is given up though nodes are offline: most of them are, at once.
-pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
-    let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
-    let (mut all, mut lost) = (0u64, 0u64);
-    for (id, node) in agents {
-        all += 1;
-        lost += u64::from(node.health == NodeHealth::Offline || silent(observed, *id, now));
+/// When the last lease of a node's roles ends. A node that has just enrolled gets time to start them.
+fn expiry(observed: &Observed, id: NodeId, now: Timestamp) -> Timestamp {
+    let heard = [observed.agent(id), observed.edge(id)].into_iter().flatten().max_by_key(|role| role.last);
+    match heard {
+        None if id.time() <= now => {
+            observed.expiry(None).max(id.time().plus(observed.lease().max(limits::LEASE_FAILOVER)))
+        }
+        _ => observed.expiry(heard),
     }
-    (all >= 2 && lost * 2 > all).then(|| {
+}
+
+/// Whether a role of a node has renewed its lease, and that is not over.
+fn heard(observed: &Observed, id: NodeId, now: Timestamp) -> bool {
+    let mut roles = [observed.agent(id), observed.edge(id)].into_iter().flatten();
+    roles.any(|role| fresh(Some(role), now) && now < role.last.plus(observed.lease()))
+}
+
+/// Whether a node is offline, and has not just returned.
+pub(super) fn is_offline(observed: &Observed, (id, node): (NodeId, &Node), now: Timestamp) -> bool {
+    node.health == NodeHealth::Offline && !heard(observed, id, now)
+}
+
+/// Why nothing is replaced though nodes are offline: most of them are silent at once. Disabled nodes and those that an
+/// operator confirmed as lost do not count.
+pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
+    let counted = state.nodes.iter().filter(|(id, node)| {
+        node.roles.contains(&NodeRole::Agent)
+            && node.state != NodeState::Disabled
+            && !state.scheduler.is_lost(**id)
+    });
+    // Leases of nodes that fail together end a moment apart, so a node counts as silent after half of its lease.
+    let soon = now.plus(DurationMs::from_ms(observed.lease().as_ms() / 2));
+    let (mut all, mut silent, mut is_any_over) = (0u64, 0u64, false);
+    for (id, node) in counted {
+        let (is_offline, expiry) = (is_offline(observed, (*id, node), now), expiry(observed, *id, now));
+        all += 1;
+        silent += u64::from(is_offline || soon >= expiry);
+        is_any_over |= is_offline || now >= expiry;
+    }
+    (is_any_over && all >= 2 && silent * 2 > all).then(|| {
         format!(
-            "{lost} of {all} nodes are silent at once: this server may be cut off, so nothing is replaced"
+            "{silent} of {all} nodes are silent at once: this server may be cut off, so nothing is replaced \
+             until they return or are confirmed as lost (holdfast nodes confirm-lost NODE)"
         )
     })
 }
 
-/// Derives the health of nodes from their leases, and handles the instances of lost ones.
+/// Why nothing is replaced though nodes are offline: too much was moved in the last hour.
+pub(super) fn move_limit(state: &State, now: Timestamp) -> Option<String> {
+    let (moves, limit) = (state.scheduler.moves(now), state.move_limit());
+    (moves >= limit).then(|| {
+        format!(
+            "{moves} instances were moved in the last hour (limit {limit}): only nodes that are confirmed as \
+             lost are replaced (holdfast nodes confirm-lost NODE)"
+        )
+    })
+}
+
+/// Why the instances that an environment has on an offline node are not replaced now; none if they are.
+pub(super) fn move_hold(
+    state: &State,
+    observed: &Observed,
+    (env, node): (EnvId, NodeId),
+    now: Timestamp,
+) -> Option<String> {
+    let scheduler = &state.scheduler;
+    if scheduler.is_lost(node) {
+        return None;
+    }
+    // Nodes return one by one after a suspicion, and the last ones get a whole lease for it.
+    let ended = scheduler.suspicion_ended.filter(|ended| *ended <= now);
+    let may_return = scheduler.alerts.contains_key(&Alert::Suspicion)
+        || ended.is_some_and(|ended| now < ended.plus(observed.lease()))
+        || now < expiry(observed, node, now);
+    let backoff = |until| format!("this environment has just lost another node: the next move is at {until}");
+    suspicion(state, observed, now)
+        .or_else(|| move_limit(state, now))
+        .or_else(|| may_return.then(|| "it gets one more lease to return".to_owned()))
+        .or_else(|| scheduler.backoff_until(env, node, now).map(backoff))
+}
+
+/// Derives the health of nodes from their leases.
 pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for (id, node) in &state.nodes {
-        let silent_for = now.since(last_heard(observed, *id));
-        let health = match (silent(observed, *id, now), node.health) {
-            (true, NodeHealth::Reachable) => NodeHealth::Offline,
-            (false, NodeHealth::Offline) if heard(observed, *id, now) => NodeHealth::Reachable,
-            _ => continue,
+    let step = |(id, node): (&NodeId, &std::sync::Arc<Node>)| {
+        let (health, why) = match node.health {
+            NodeHealth::Reachable if now >= expiry(observed, *id, now) => (NodeHealth::Offline, "is over"),
+            NodeHealth::Offline if heard(observed, *id, now) => (NodeHealth::Reachable, "was renewed"),
+            _ => return None,
         };
-        let why = match health {
-            NodeHealth::Offline => format!("node {} has not been heard of for {silent_for}", node.name),
-            NodeHealth::Reachable => format!("node {} is heard of again", node.name),
-        };
-        steps.push(Step {
+        Some(Step {
             command: Command::Node(NodeCommand::SetHealth { node: *id, health }),
             cause: node.changed,
-            why,
-        });
-    }
-    if suspicion(state, observed, now).is_none() {
-        lose(state, observed, now, &mut steps);
-    }
-    steps.truncate(limits::PLAN_STEPS);
-    steps
+            why: format!("the lease of node {} {why}", node.name),
+        })
+    };
+    state.nodes.iter().filter_map(step).take(limits::PLAN_STEPS).collect()
 }
 
-fn heard(observed: &Observed, id: NodeId, now: Timestamp) -> bool {
-    fresh(observed.agent(id), now) || fresh(observed.edge(id), now)
-}
-
-fn lose(state: &State, observed: &Observed, now: Timestamp, steps: &mut Vec<Step>) {
-    let elsewhere =
-        state.nodes.iter().any(|(id, node)| node.takes_instances() && fresh(observed.agent(*id), now));
-    if !elsewhere {
-        return;
-    }
-    let lost = state
-        .nodes
-        .iter()
-        .filter(|(id, node)| node.health == NodeHealth::Offline && silent(observed, **id, now));
-    for (id, node) in lost {
-        for (instance, found) in state.instances_on(*id).filter(|(_, found)| found.is_live()) {
-            if steps.len() >= limits::PLAN_STEPS {
-                return;
-            }
-            steps.push(Step {
-                command: Command::Instance(InstanceCommand::Lose { instance }),
-                cause: node.changed,
-                why: format!("{} is on node {}, which is offline", found.process, node.name),
-            });
-        }
-    }
+/// When the next node goes offline unless it renews its lease.
+pub fn next_expiry(state: &State, observed: &Observed, now: Timestamp) -> Option<Timestamp> {
+    let reachable = state.nodes.iter().filter(|(_, node)| node.health == NodeHealth::Reachable);
+    reachable.map(|(id, _)| expiry(observed, *id, now)).filter(|at| *at > now).min()
 }
 
 /// Advances the request horizon past old requests, and past the oldest ones if there are too many.

@@ -13,24 +13,34 @@
 //!   what edges have acknowledged.
 //! - no serving instance is drained for a deploy before its first new instance is stable; a failed deploy leaves the
 //!   desired count unchanged. With `recreate` no old instance runs beside a new one, except on lost nodes.
+//! - an instance on an offline node is given up only when enough others are available. A `unique` one is replaced only
+//!   when it is known to have stopped.
 //! - bounded: one pass returns at most [`limits::PLAN_STEPS`] steps.
 
+mod alerts;
 mod config_rollouts;
 mod config_schedule;
+mod drains;
 mod edges;
 mod explain;
+mod explain_placement;
 mod liveness;
 pub mod placement;
 mod rollout;
+pub(crate) mod spare_host;
+mod spread;
 mod survey;
 
 pub use crate::observed::{NodeStatus, Observed, RoleStatus};
+pub use alerts::{alert, alerts};
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
+pub use drains::{Drain, drain};
 pub use edges::let_go;
 pub use explain::{Difference, Severity, explain, serves, way_back};
-pub use liveness::{garbage, liveness, suspicion};
-pub use rollout::{next_wake, rollout};
+pub use explain_placement::{Candidate, candidates};
+pub use liveness::{garbage, liveness, next_expiry, suspicion};
+pub use rollout::{Round, next_wake, rollout};
 
 use crate::{command::Command, observed::fresh};
 use types::{DurationMs, EventId, limits};

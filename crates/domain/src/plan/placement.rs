@@ -1,21 +1,34 @@
 //! Where instances go.
 //!
-//! Memory is hard: a node without room for the cap is no choice (`memory_is_never_oversubscribed`).
-//! Processor time is soft: it orders, it never refuses. Of the nodes with room the best one has the
-//! fewest instances of the same process, then the fewest of the same environment, then the largest
-//! free share of processor time, then the lowest id.
+//! Hard rules exclude a node: memory (`memory_is_never_oversubscribed`), required labels, and one per host. The other
+//! nodes are ordered by:
 //!
-//! A [`Fleet`] keeps nodes ordered by free share, in classes by the power of two of their free
-//! memory, so that the best node without any instance of an environment is found without looking at
-//! all nodes; those that have one are kept in an order of their own while their process is placed.
+//! 1. the most preferred labels
+//! 2. the fewest instances of the process in the node's zone, then on the node
+//! 3. the fewest of the process including those being replaced, then the fewest of the environment
+//! 4. the largest free share of processor time, which never excludes a node
+//! 5. the lowest id
+//!
+//! One per host and rule 2 count only instances that stay. Counting outgoing ones would block a rolling deploy with as
+//! many replicas as hosts, and leave the spread uneven when they are gone.
+//!
+//! An [`Ask`] costs one scan of an array of the nodes, and a heap operation for each instance.
 
 use super::{Observed, fresh};
-use crate::state::{Instance, State};
+use crate::{
+    nodes::NodeHealth,
+    state::{Instance, Node, State},
+};
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BinaryHeap},
+    sync::Arc,
 };
-use types::{ByteSize, EnvId, MilliCpu, Name, NodeId, Timestamp};
+use types::{
+    ByteSize, EnvId, LabelValue, MilliCpu, Name, NodeId, Timestamp, ZONE_LABEL, labels_text,
+    manifest::{Placement, Process},
+    plan::NodeRole,
+};
 
 /// Reasons named in one refusal; the rest is counted.
 const REASONS: usize = 8;
@@ -31,8 +44,20 @@ pub struct Ask {
     pub memory: ByteSize,
     /// The share of each.
     pub cpu: MilliCpu,
+    /// The rules of the process.
+    pub rules: Placement,
+    /// The node of each instance of the process that stays.
+    pub kept: Vec<NodeId>,
     /// How many.
     pub count: u32,
+}
+
+impl Ask {
+    /// Asks for instances of a process that has none.
+    pub fn new(env: EnvId, name: &Name, process: &Process, count: u32) -> Self {
+        let (memory, cpu, rules) = (process.memory, process.cpu, process.placement.clone());
+        Self { env, process: name.clone(), memory, cpu, rules, kept: Vec::new(), count }
+    }
 }
 
 /// Where the instances of one [`Ask`] go.
@@ -57,177 +82,248 @@ impl std::fmt::Display for Unplaced {
     }
 }
 
-struct Slot {
-    id: NodeId,
-    name: Name,
-    free: u64,
-    cpu: u64,
+/// A node that takes instances.
+pub(super) struct Slot {
+    pub(super) id: NodeId,
+    pub(super) node: Arc<Node>,
+    /// Free memory in bytes.
+    pub(super) free: u64,
+    zone: usize,
     cpu_used: u64,
+    /// The free share of processor time in thousandths, negative when more was promised than there is.
+    share: i64,
 }
 
 impl Slot {
-    /// The free share of processor time in thousandths, negative when more was promised than is.
-    fn share(&self) -> i64 {
-        (self.cpu as i64 - self.cpu_used as i64) * 1000 / (self.cpu.max(1) as i64)
+    fn set(&mut self, free: u64, cpu_used: u64) {
+        let cpu = i64::from(self.node.capacity.cpu.get());
+        (self.free, self.cpu_used, self.share) =
+            (free, cpu_used, (cpu - cpu_used as i64) * 1000 / cpu.max(1));
     }
 
-    /// Nodes of one class have free memory with the same highest bit.
-    fn class(&self) -> u32 {
-        self.free.checked_ilog2().unwrap_or(0)
+    /// Takes what one instance needs.
+    pub(super) fn take(&mut self, ask: &Ask) {
+        self.set(self.free - ask.memory.bytes(), self.cpu_used + u64::from(ask.cpu.get()));
+    }
+
+    /// The hard rule that forbids another instance here, beside `kept` of its process.
+    pub(super) fn obstacle(&self, ask: &Ask, kept: u32) -> Option<Obstacle> {
+        if !ask.rules.require.is_empty() && !ask.rules.allows(&self.node.labels) {
+            Some(Obstacle::Labels)
+        } else if ask.rules.one_per_host && kept > 0 {
+            Some(Obstacle::OnePerHost)
+        } else {
+            (self.free < ask.memory.bytes()).then_some(Obstacle::Memory)
+        }
+    }
+
+    /// The same in words, to follow the node's name.
+    fn obstacle_text(&self, ask: &Ask, kept: u32) -> Option<String> {
+        Some(match self.obstacle(ask, kept)? {
+            Obstacle::Labels => {
+                format!("lacks the required {}", labels_text(ask.rules.missing_required(&self.node.labels)))
+            }
+            Obstacle::OnePerHost => "already has an instance (one_per_host)".to_owned(),
+            Obstacle::Memory => {
+                format!("has {} of memory left and {} is wanted", ByteSize::from_bytes(self.free), ask.memory)
+            }
+        })
     }
 }
 
-/// How many instances of the asking process and of its environment a slot has.
-#[derive(Clone, Copy, Default)]
+/// A hard rule.
+pub(super) enum Obstacle {
+    Labels,
+    OnePerHost,
+    Memory,
+}
+
+/// Instances on one node.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Tally {
+    /// Of the asking process, that stay.
+    kept: u32,
+    /// Of the asking process.
     process: u32,
+    /// Of its environment.
     env: u32,
 }
 
-type Rank = (u32, u32, Reverse<i64>, usize);
+/// The order of nodes within a zone: the least is the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Preferred labels that the node lacks.
+    misses: u32,
+    tally: Tally,
+    share: Reverse<i64>,
+    place: usize,
+}
+
+/// The candidates of one zone, and how many instances of the asking process stay in it.
+#[derive(Default)]
+struct Zone {
+    kept: u32,
+    nodes: BinaryHeap<Reverse<Rank>>,
+}
+
+impl Zone {
+    /// Removes its best node, in the order among zones.
+    fn offer(&mut self) -> Option<Reverse<(u32, u32, Rank)>> {
+        self.nodes.pop().map(|Reverse(rank)| Reverse((rank.misses, self.kept, rank)))
+    }
+}
 
 /// The nodes that take instances, with what is left on each. Placing takes from what is left.
+#[derive(Default)]
 pub struct Fleet {
     /// In order of id, so that a place in here orders as the id does.
-    slots: Vec<Slot>,
-    classes: BTreeMap<u32, BTreeSet<(Reverse<i64>, usize)>>,
-    refusals: Vec<String>,
+    pub(super) slots: Vec<Slot>,
+    /// Nodes without a zone form one together.
+    zones: BTreeMap<Option<LabelValue>, usize>,
+    /// Agents that take nothing, with their names and why.
+    refusals: BTreeMap<NodeId, (Name, String)>,
 }
 
 impl Fleet {
     /// The nodes as the log and the leases have them.
     pub fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
-        let mut fleet = Self { slots: Vec::new(), classes: BTreeMap::new(), refusals: Vec::new() };
-        for (id, node) in &state.nodes {
+        let mut fleet = Self::default();
+        for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
             let agent = observed.agent(*id);
             let refusal = match agent.and_then(|seen| seen.pressure) {
-                _ if !node.takes_instances() => "takes no instances".to_owned(),
+                _ if node.health == NodeHealth::Offline => "takes no instances (offline)".to_owned(),
+                _ if !node.takes_instances() => {
+                    format!("takes no instances ({:?})", node.state).to_lowercase()
+                }
                 _ if !fresh(agent, now) => "has not been heard of".to_owned(),
                 Some(pressure) => format!("is short of resources ({pressure})"),
                 None => {
-                    fleet.slots.push(Slot {
-                        id: *id,
-                        name: node.name.clone(),
-                        free: node.free().bytes(),
-                        cpu: u64::from(node.capacity.cpu.get()),
-                        cpu_used: u64::from(node.cpu_used.get()),
-                    });
+                    fleet.add(*id, node).set(node.free().bytes(), u64::from(node.cpu_used.get()));
                     continue;
                 }
             };
-            if node.roles.contains(&types::plan::NodeRole::Agent) {
-                fleet.refusals.push(format!("{} {refusal}", node.name));
-            }
-        }
-        for place in 0..fleet.slots.len() {
-            fleet.index(place);
+            fleet.refusals.insert(*id, (node.name.clone(), refusal));
         }
         fleet
     }
 
-    fn index(&mut self, place: usize) {
-        let slot = &self.slots[place];
-        self.classes.entry(slot.class()).or_default().insert((Reverse(slot.share()), place));
-    }
-
-    fn unindex(&mut self, place: usize) {
-        let (class, key) = (self.slots[place].class(), (Reverse(self.slots[place].share()), place));
-        if let Some(nodes) = self.classes.get_mut(&class) {
-            nodes.remove(&key);
-            if nodes.is_empty() {
-                self.classes.remove(&class);
-            }
+    /// The nodes that take instances according to the log, with nothing on them.
+    pub(super) fn empty(state: &State) -> Self {
+        let mut fleet = Self::default();
+        for (id, node) in state.nodes.iter().filter(|(_, node)| node.takes_instances()) {
+            fleet.add(*id, node).set(node.capacity.memory.bytes(), 0);
         }
+        fleet
     }
 
-    fn take(&mut self, place: usize, memory: u64, cpu: u64) {
-        self.unindex(place);
-        let slot = &mut self.slots[place];
-        slot.free = slot.free.saturating_sub(memory);
-        slot.cpu_used += cpu;
-        self.index(place);
+    fn add(&mut self, id: NodeId, node: &Arc<Node>) -> &mut Slot {
+        let next = self.zones.len();
+        let zone = *self.zones.entry(node.labels.get(ZONE_LABEL).cloned()).or_insert(next);
+        self.slots.push(Slot { id, node: Arc::clone(node), free: 0, zone, cpu_used: 0, share: 0 });
+        self.slots.last_mut().expect("one was just added")
+    }
+
+    /// The index of a node's slot.
+    pub(super) fn find(&self, node: NodeId) -> Option<usize> {
+        self.slots.binary_search_by_key(&node, |slot| slot.id).ok()
     }
 
     /// Reckons as if an instance were gone.
     pub(super) fn give_back(&mut self, gone: &Instance) {
-        let Ok(place) = self.slots.binary_search_by_key(&gone.node, |slot| slot.id) else { return };
-        self.unindex(place);
+        let Some(place) = self.find(gone.node) else { return };
         let slot = &mut self.slots[place];
-        slot.free += gone.memory.bytes();
-        slot.cpu_used = slot.cpu_used.saturating_sub(u64::from(gone.cpu.get()));
-        self.index(place);
-    }
-
-    /// The best node with room and without any instance of the environment.
-    fn best_free(&self, memory: u64, tallies: &BTreeMap<usize, Tally>) -> Option<usize> {
-        self.classes
-            .range(memory.checked_ilog2().unwrap_or(0)..)
-            .filter_map(|(_, nodes)| {
-                nodes
-                    .iter()
-                    .find(|(_, place)| self.slots[*place].free >= memory && !tallies.contains_key(place))
-            })
-            .min()
-            .map(|(_, place)| *place)
-    }
-
-    fn rank(&self, place: usize, tally: Tally) -> Rank {
-        (tally.process, tally.env, Reverse(self.slots[place].share()), place)
+        slot.set(slot.free + gone.memory.bytes(), slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())));
     }
 
     /// Places what is asked for beside what the environment has already.
     pub fn place(&mut self, state: &State, ask: &Ask) -> Placed {
-        let mut tallies = self.tallies(state, ask);
-        let (memory, cpu) = (ask.memory.bytes(), u64::from(ask.cpu.get()));
-        let mut ranked: BTreeSet<Rank> =
-            tallies.iter().map(|(place, tally)| self.rank(*place, *tally)).collect();
-        let mut placed = Vec::with_capacity(ask.count as usize);
-        // Full nodes stay full during this request, so neither search visits them twice.
-        let mut untouched = true;
-        while placed.len() < ask.count as usize {
-            let free = if untouched { self.best_free(memory, &tallies) } else { None };
-            untouched = free.is_some();
-            let Some(place) = free.or_else(|| {
-                while let Some(first) = ranked.pop_first() {
-                    if self.slots[first.3].free >= memory {
-                        return Some(first.3);
-                    }
-                }
-                None
-            }) else {
-                break;
-            };
-            self.take(place, memory, cpu);
-            let tally = tallies.entry(place).or_default();
-            tally.env += 1;
-            tally.process += 1;
-            let tally = *tally;
-            ranked.insert(self.rank(place, tally));
-            placed.push(self.slots[place].id);
+        let mut nodes = Vec::with_capacity(ask.count as usize);
+        if ask.count == 0 {
+            return Placed { nodes, unplaced: None };
         }
-        let missing = ask.count as usize - placed.len();
-        Placed { unplaced: (missing > 0).then(|| self.unplaced(ask)), nodes: placed }
+        let mut tallies = self.tallies(state, ask);
+        let mut zones = self.candidates(state, ask, &tallies);
+        // A placement changes the order of its own node and zone only.
+        let mut offers: BinaryHeap<_> = zones.iter_mut().filter_map(Zone::offer).collect();
+        while nodes.len() < ask.count as usize
+            && let Some(Reverse((_, _, Rank { place, .. }))) = offers.pop()
+        {
+            let Tally { kept, process, env } = tallies[place];
+            tallies[place] = Tally { kept: kept + 1, process: process + 1, env: env + 1 };
+            self.slots[place].take(ask);
+            nodes.push(self.slots[place].id);
+            let zone = &mut zones[self.slots[place].zone];
+            zone.kept += 1;
+            zone.nodes.extend(self.rank(place, ask, tallies[place]));
+            offers.extend(zone.offer());
+        }
+        Placed { unplaced: (nodes.len() < ask.count as usize).then(|| self.unplaced(ask, &tallies)), nodes }
     }
 
-    fn tallies(&self, state: &State, ask: &Ask) -> BTreeMap<usize, Tally> {
-        let mut tallies = BTreeMap::<usize, Tally>::new();
-        for (_, instance) in state.instances_of(ask.env).filter(|(_, instance)| instance.is_live()) {
-            let Ok(place) = self.slots.binary_search_by_key(&instance.node, |slot| slot.id) else { continue };
-            let tally = tallies.entry(place).or_default();
-            tally.env += 1;
-            tally.process += u32::from(instance.process == ask.process);
+    /// None if a hard rule excludes the node.
+    fn rank(&self, place: usize, ask: &Ask, tally: Tally) -> Option<Reverse<Rank>> {
+        let slot = &self.slots[place];
+        slot.obstacle(ask, tally.kept).is_none().then(|| {
+            let misses = ask.rules.missing_preferred(&slot.node.labels).count() as u32;
+            Reverse(Rank { misses, tally, share: Reverse(slot.share), place })
+        })
+    }
+
+    fn candidates(&self, state: &State, ask: &Ask, tallies: &[Tally]) -> Vec<Zone> {
+        let mut ranks = vec![Vec::new(); self.zones.len()];
+        for (place, slot) in self.slots.iter().enumerate() {
+            ranks[slot.zone].extend(self.rank(place, ask, tallies[place]));
         }
+        let mut zones: Vec<Zone> =
+            ranks.into_iter().map(|nodes| Zone { kept: 0, nodes: nodes.into() }).collect();
+        for node in ask.kept.iter().filter_map(|id| state.nodes.get(id)) {
+            if let Some(zone) = self.zones.get(&node.labels.get(ZONE_LABEL).cloned()) {
+                zones[*zone].kept += 1;
+            }
+        }
+        zones
+    }
+
+    fn tallies(&self, state: &State, ask: &Ask) -> Vec<Tally> {
+        let mut tallies = vec![Tally::default(); self.slots.len()];
+        for (_, instance) in state.instances_of(ask.env).filter(|(_, instance)| instance.is_live()) {
+            let Some(place) = self.find(instance.node) else { continue };
+            tallies[place].env += 1;
+            tallies[place].process += u32::from(instance.process == ask.process);
+        }
+        ask.kept.iter().filter_map(|node| self.find(*node)).for_each(|place| tallies[place].kept += 1);
         tallies
     }
 
-    fn unplaced(&self, ask: &Ask) -> Unplaced {
-        let full = self.slots.iter().map(|slot| {
-            let free = ByteSize::from_bytes(slot.free);
-            format!("{} has {free} of memory left and {} is wanted", slot.name, ask.memory)
-        });
-        let mut reasons: Vec<String> = full.chain(self.refusals.iter().cloned()).collect();
-        let more = reasons.len().saturating_sub(REASONS);
-        reasons.truncate(REASONS);
+    /// Every agent, with why it cannot take another instance, or none if it can: those first, the best one in front.
+    pub(super) fn verdicts(&self, state: &State, ask: &Ask) -> Vec<(NodeId, Option<String>)> {
+        let tallies = self.tallies(state, ask);
+        let mut offers = Vec::new();
+        for mut zone in self.candidates(state, ask, &tallies) {
+            offers.extend(std::iter::from_fn(|| zone.offer()).map(|Reverse(offer)| offer));
+        }
+        offers.sort_unstable();
+        let open = offers.into_iter().map(|(_, _, rank)| (self.slots[rank.place].id, None));
+        open.chain(self.excluded(ask, &tallies).map(|(id, _, why)| (id, Some(why)))).collect()
+    }
+
+    fn excluded<'a>(
+        &'a self,
+        ask: &'a Ask,
+        tallies: &'a [Tally],
+    ) -> impl Iterator<Item = (NodeId, &'a Name, String)> {
+        let slots = self.slots.iter().zip(tallies);
+        slots
+            .filter_map(|(slot, tally)| {
+                Some((slot.id, &slot.node.name, slot.obstacle_text(ask, tally.kept)?))
+            })
+            .chain(self.refusals.iter().map(|(id, (name, why))| (*id, name, why.clone())))
+    }
+
+    fn unplaced(&self, ask: &Ask, tallies: &[Tally]) -> Unplaced {
+        let named = self.excluded(ask, tallies).take(REASONS);
+        let mut reasons: Vec<String> = named.map(|(_, name, why)| format!("{name} {why}")).collect();
+        let more = self.slots.len() + self.refusals.len() - reasons.len();
         if more > 0 {
             reasons.push(format!("and {more} nodes more"));
         }

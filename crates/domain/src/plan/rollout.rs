@@ -12,8 +12,10 @@
 
 use super::{
     Observed, Step,
-    edges::edge_nodes,
+    drains::Moves,
+    edges::{Edges, edge_nodes},
     placement::{Ask, Fleet, Placed},
+    spread::{crowding, turn},
     survey::{Available, Group, Mode, Replica, Survey},
 };
 use crate::{DeployCommand, InstanceCommand};
@@ -22,6 +24,7 @@ use crate::{
     deploys::DeployFailure,
     state::{Deploy, DeployState, RouteState, State},
 };
+use std::sync::Arc;
 use types::{
     DeployId, DurationMs, EnvId, EventId, InstanceId, Name, Timestamp, limits, manifest::Strategy,
     plan::Reason,
@@ -29,28 +32,71 @@ use types::{
 
 /// What is missing in one environment. Bounded by [`limits::PLAN_STEPS`].
 pub fn rollout(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
-    let Some(survey) = Survey::new(state, env, observed, now) else { return Vec::new() };
-    let mut pass = Pass { survey: &survey, steps: Vec::new(), fleet: None };
-    pass.release_drained();
-    pass.activate_routes();
-    pass.withdraw_failed();
-    pass.end_waiting();
-    if pass.end_failed_deploy() {
-        return pass.bounded();
+    Round::default().rollout(state, env, observed, now)
+}
+
+/// When time alone will change what [`rollout`] returns, if it will.
+pub fn next_wake(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Option<Timestamp> {
+    Round::default().next_wake(state, env, observed, now)
+}
+
+/// Plans several environments against one state: every call must pass the same state, leases and time. The nodes are
+/// surveyed once, and each environment sees the memory and the drain moves that those before it took.
+#[derive(Default)]
+pub struct Round {
+    edges: Option<Arc<Edges>>,
+    /// Made when the first instance is placed.
+    fleet: Option<Fleet>,
+    moves: Moves,
+}
+
+impl Round {
+    /// [`rollout`] for the next environment.
+    pub fn rollout(&mut self, state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
+        let Some(survey) = self.survey(state, env, observed, now) else { return Vec::new() };
+        let mut pass = Pass { survey: &survey, steps: Vec::new(), round: self };
+        pass.release_drained();
+        pass.activate_routes();
+        pass.withdraw_failed();
+        pass.end_waiting();
+        if pass.end_failed_deploy() {
+            return pass.bounded();
+        }
+        pass.start_rolling();
+        for (name, group) in &survey.groups {
+            pass.reconcile(name, group);
+        }
+        pass.finish();
+        pass.bounded()
     }
-    pass.start_rolling();
-    for (name, group) in &survey.groups {
-        pass.reconcile(name, group);
+
+    /// [`next_wake`] for an environment.
+    pub fn next_wake(
+        &mut self,
+        state: &State,
+        env: EnvId,
+        observed: &Observed,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
+        wake(&self.survey(state, env, observed, now)?)
     }
-    pass.finish();
-    pass.bounded()
+
+    fn survey<'a>(
+        &mut self,
+        state: &'a State,
+        env: EnvId,
+        observed: &'a Observed,
+        now: Timestamp,
+    ) -> Option<Survey<'a>> {
+        let edges = self.edges.get_or_insert_with(|| Arc::new(Edges::new(state, observed, now)));
+        Survey::with_edges(state, env, observed, now, Arc::clone(edges))
+    }
 }
 
 struct Pass<'s, 'a> {
     survey: &'s Survey<'a>,
     steps: Vec<Step>,
-    /// Made when the first instance is placed; remembers what this pass has taken.
-    fleet: Option<Fleet>,
+    round: &'s mut Round,
 }
 
 impl Pass<'_, '_> {
@@ -177,7 +223,7 @@ impl Pass<'_, '_> {
             self.drain(replica, "its deploy came to nothing and it does not serve");
         }
         let target = match self.survey.mode {
-            Mode::Idle => return,
+            Mode::Idle => return self.lose_left_over(group),
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
         };
         // A process that the new release no longer has serves until the new release does.
@@ -186,18 +232,48 @@ impl Pass<'_, '_> {
             return;
         }
         let mut available = group.available();
-        self.drain_surplus(group, target, &mut available);
+        self.drain_surplus(name, group, target, &mut available);
         self.allocate(name, group, target);
-        if self.survey.strategy == Strategy::Recreate {
+        self.lose_stranded(group, &mut available);
+        if self.survey.strategy == Strategy::Recreate || group.unique {
             self.clear_old(group);
         } else if !group.held {
             self.drain_old(group, &mut available);
         }
     }
 
+    /// Gives up instances on offline nodes once they are replaced. A unique one has to go first, when its node is
+    /// confirmed as lost.
+    fn lose_stranded(&mut self, group: &Group<'_>, available: &mut Available) {
+        for replica in &group.stranded {
+            let why = if group.unique && self.survey.state.scheduler.is_lost(replica.instance.node) {
+                "its node is confirmed as lost"
+            } else if available.spare(replica).is_some() {
+                "its node is offline, and enough others are available"
+            } else {
+                continue;
+            };
+            let command = Command::Instance(InstanceCommand::Lose { instance: replica.id });
+            self.push(command, replica.instance.changed, why);
+        }
+    }
+
+    /// Gives up what a failed first deploy has left on a node that is confirmed as lost. Nothing replaces it.
+    fn lose_left_over(&mut self, group: &Group<'_>) {
+        let scheduler = &self.survey.state.scheduler;
+        for replica in group.stranded.iter().filter(|replica| scheduler.is_lost(replica.instance.node)) {
+            let command = Command::Instance(InstanceCommand::Lose { instance: replica.id });
+            self.push(command, replica.instance.changed, "its node is confirmed as lost");
+        }
+    }
+
     /// Drains surplus instances, the least useful first.
-    fn drain_surplus(&mut self, group: &Group<'_>, target: DeployId, available: &mut Available) {
+    fn drain_surplus(&mut self, name: &Name, group: &Group<'_>, target: DeployId, available: &mut Available) {
         let surplus = (group.keep.len() as u32).saturating_sub(group.most);
+        if surplus == 0 {
+            return;
+        }
+        let crowding = crowding(self.survey, name, group);
         let mut order: Vec<&Replica<'_>> = group.keep.iter().collect();
         order.sort_by_key(|replica| {
             let is_stable = replica.is_stable(self.survey.now);
@@ -205,6 +281,8 @@ impl Pass<'_, '_> {
                 replica.ready(),
                 replica.available,
                 is_stable,
+                self.survey.state.is_as_of(replica.instance, target),
+                std::cmp::Reverse(crowding[&replica.id]),
                 replica.instance.deploy == target,
                 std::cmp::Reverse(replica.id),
             )
@@ -221,13 +299,23 @@ impl Pass<'_, '_> {
 
     fn allocate(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         let survey = self.survey;
-        let count = survey.room(group);
+        // What is missing is placed at once. One more than that begins a move.
+        let (mut count, missing) = (survey.room(group), group.desired.saturating_sub(group.live()));
+        if count > missing && self.round.moves.at_limit(survey, group).is_some() {
+            count = missing;
+        }
         if count == 0 || survey.held_until().is_some() {
             return;
         }
+        // Steps beyond the bound are dropped, and must not take memory from other environments.
+        count = count.min(limits::PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
         let Some(ask) = ask(survey, name, count) else { return };
-        let fleet = self.fleet.get_or_insert_with(|| Fleet::new(survey.state, survey.observed, survey.now));
+        let fleet =
+            self.round.fleet.get_or_insert_with(|| Fleet::new(survey.state, survey.observed, survey.now));
         let Placed { nodes, .. } = fleet.place(survey.state, &ask);
+        if nodes.len() > missing as usize {
+            self.round.moves.begin(survey, group);
+        }
         for node in nodes {
             let command = Command::Instance(InstanceCommand::Allocate {
                 env: survey.env_id,
@@ -240,13 +328,18 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Drains all old instances before a new one is placed, unless it would not fit even then.
+    /// Drains all old instances before a new one is placed, unless it could not be placed even then.
     fn clear_old(&mut self, group: &Group<'_>) {
-        if !group.old.is_empty() && self.survey.unplaced_alone().is_none() {
-            group
-                .old
-                .iter()
-                .for_each(|replica| self.drain(replica, "old ones stop before new ones start (recreate)"));
+        if self.round.moves.at_limit(self.survey, group).is_some() {
+            return;
+        }
+        let is_blocked = || group.unique && self.survey.has_unconfirmed(group);
+        if !group.old.is_empty() && !is_blocked() && self.survey.unplaced_alone().is_none() {
+            self.round.moves.begin(self.survey, group);
+            let why = if group.unique { "unique" } else { "recreate" };
+            for replica in &group.old {
+                self.drain(replica, format!("old ones stop before new ones start ({why})"));
+            }
         }
     }
 
@@ -269,7 +362,8 @@ impl Pass<'_, '_> {
         }
         let serving = self.survey.env.serving;
         let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.ready()).collect();
-        ready.sort_by_key(|replica| serving == Some(replica.instance.deploy));
+        let is_serving = |replica: &Replica<'_>| serving == Some(replica.instance.deploy);
+        ready.sort_by_cached_key(|replica| (is_serving(replica), turn(self.survey, group, replica)));
         for replica in ready {
             if !is_proven && excess == 0 {
                 break;
@@ -329,8 +423,8 @@ pub(super) fn unfinished(survey: &Survey<'_>) -> Vec<String> {
 
 /// The first instance of `count` to be placed of a process of the target.
 pub(super) fn ask(survey: &Survey<'_>, name: &Name, count: u32) -> Option<Ask> {
-    let process = survey.release?.manifest.processes.get(name)?;
-    Some(Ask { env: survey.env_id, process: name.clone(), memory: process.memory, cpu: process.cpu, count })
+    let kept = survey.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
+    Some(Ask { kept, ..Ask::new(survey.env_id, name, survey.process(name)?, count) })
 }
 
 fn failure_of(survey: &Survey<'_>, deploy: &Deploy) -> Option<DeployFailure> {
@@ -348,9 +442,8 @@ fn drain_end(observed: &Observed, since: Timestamp, wait: DurationMs) -> Timesta
     since.max(observed.since).plus(wait)
 }
 
-/// When time alone will change what [`rollout`] returns, if it will.
-pub fn next_wake(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Option<Timestamp> {
-    let survey = Survey::new(state, env, observed, now)?;
+fn wake(survey: &Survey<'_>) -> Option<Timestamp> {
+    let Survey { state, observed, now, .. } = *survey;
     let mut times: Vec<Timestamp> = survey.waiting.iter().map(|(_, deploy)| deploy.deadline).collect();
     if let Mode::Rolling(_, deploy) = survey.mode
         && deploy.state != DeployState::Cutover
@@ -362,13 +455,17 @@ pub fn next_wake(state: &State, env: EnvId, observed: &Observed, now: Timestamp)
     if survey.groups.values().any(|group| survey.room(group) > 0) {
         times.extend(survey.held_until());
     }
+    if !survey.misplaced.is_empty() {
+        // Room that another environment frees, or an edge's acknowledgement, is no event of this one.
+        times.push(now.plus(limits::PLACEMENT_RETRY));
+    }
     let draining = survey.groups.values().flat_map(|group| &group.draining);
     times.extend(draining.flat_map(|replica| {
         let waits = [survey.open_wait(replica.instance), limits::DRAIN_WAIT];
         waits.map(|wait| drain_end(observed, replica.instance.since, wait))
     }));
     if !times.is_empty() {
-        let silent = edge_nodes(state, observed).map(|(_, _, last)| last.plus(limits::LEASE_OFFLINE));
+        let silent = edge_nodes(state, observed).map(|(_, _, expiry)| expiry);
         times.extend(silent);
     }
     times.into_iter().filter(|time| *time > now).min()

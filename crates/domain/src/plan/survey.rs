@@ -4,6 +4,7 @@
 use super::{
     Observed, backoff,
     edges::Edges,
+    liveness::{is_offline, move_hold},
     placement::{Fleet, Unplaced},
     rollout::ask,
 };
@@ -18,7 +19,7 @@ use std::{
 };
 use types::{
     DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp, limits,
-    manifest::{RouteMode, Strategy},
+    manifest::{Process, RouteMode, Strategy},
     plan::RouteMatch,
 };
 
@@ -111,6 +112,12 @@ pub(super) struct Group<'a> {
     pub(super) useless: Vec<Replica<'a>>,
     /// Live, and has to stop: its node is disabled, or its environment deleted.
     pub(super) evicted: Vec<Replica<'a>>,
+    /// Live on an offline node. They count as missing, and stay in the plans of edges until they are replaced.
+    pub(super) stranded: Vec<Replica<'a>>,
+    /// The target, or an instance that may run, declares the process `unique`.
+    pub(super) unique: bool,
+    /// The instance that has to stop before another is placed, because one of the two is unique.
+    pub(super) rival: Option<InstanceId>,
     /// Can never run.
     pub(super) failed: Vec<Replica<'a>>,
     /// Take no new connection; not released yet.
@@ -167,7 +174,9 @@ pub(super) struct Survey<'a> {
     /// What the target runs.
     pub(super) release: Option<&'a Arc<Release>>,
     pub(super) strategy: Strategy,
-    pub(super) edges: Edges,
+    pub(super) edges: Arc<Edges>,
+    /// Instances that break a placement rule of the target.
+    pub(super) misplaced: BTreeSet<InstanceId>,
     pub(super) groups: BTreeMap<Name, Group<'a>>,
     /// The routes through which a process of a release is reached. Instances are many, releases few.
     ways: BTreeMap<(ReleaseId, Name), BTreeSet<RouteId>>,
@@ -179,6 +188,17 @@ impl<'a> Survey<'a> {
         env_id: EnvId,
         observed: &'a Observed,
         now: Timestamp,
+    ) -> Option<Self> {
+        Self::with_edges(state, env_id, observed, now, Arc::new(Edges::new(state, observed, now)))
+    }
+
+    /// The same with edges that were surveyed before.
+    pub(super) fn with_edges(
+        state: &'a State,
+        env_id: EnvId,
+        observed: &'a Observed,
+        now: Timestamp,
+        edges: Arc<Edges>,
     ) -> Option<Self> {
         let env = state.envs.get(&env_id)?;
         let find = |id: Option<DeployId>| id.and_then(|id| Some((id, state.deploys.get(&id)?)));
@@ -195,6 +215,8 @@ impl<'a> Survey<'a> {
         for (name, process) in release.iter().flat_map(|release| &release.manifest.processes) {
             let group = groups.entry(name.clone()).or_default();
             group.declared = true;
+            group.rival = release.and_then(|release| state.rival(env_id, release, name));
+            group.unique = process.unique || group.rival.is_some();
             group.desired = wanted.get(name).copied().unwrap_or(process.replicas);
             group.most = match mode {
                 Mode::Rolling(_, deploy) if deploy.state != DeployState::Cutover && env.serving.is_some() => {
@@ -204,12 +226,25 @@ impl<'a> Survey<'a> {
             };
             group.ways = release.map_or_else(BTreeSet::new, |release| ways(state, env_id, release, name));
         }
-        let edges = Edges::new(state, observed, now);
+        let misplaced = state.misplaced(env_id);
         let ways = BTreeMap::new();
         let waiting = waiting.map(|(id, deploy)| (id, deploy.as_ref()));
         let strategy = state.strategy(env);
-        let mut survey =
-            Self { state, env_id, env, observed, now, mode, waiting, release, strategy, edges, groups, ways };
+        let mut survey = Self {
+            state,
+            env_id,
+            env,
+            observed,
+            now,
+            mode,
+            waiting,
+            release,
+            strategy,
+            edges,
+            misplaced,
+            groups,
+            ways,
+        };
         for (id, instance) in state.instances_of(env_id) {
             survey.replica(id, instance);
         }
@@ -217,8 +252,12 @@ impl<'a> Survey<'a> {
     }
 
     fn replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
-        let available = instance.state == InstanceState::Ready && self.edges.acknowledged(instance.routed);
-        let (leaving, useless) = (self.is_leaving(instance), self.is_useless(instance));
+        let node = self.state.nodes.get(&instance.node);
+        let stranded = node.is_some_and(|node| is_offline(self.observed, (instance.node, node), self.now));
+        let available =
+            instance.state == InstanceState::Ready && !stranded && self.edges.acknowledged(instance.routed);
+        let leaving = self.is_leaving(instance) || self.misplaced.contains(&id);
+        let useless = self.is_useless(instance);
         let target = match self.mode {
             Mode::Idle => None,
             Mode::Steady(id) | Mode::Rolling(id, _) => Some(id),
@@ -239,6 +278,7 @@ impl<'a> Survey<'a> {
         let sound = instance.state == InstanceState::Ready || self.is_wanted(instance);
         let fits = sound && target.is_some_and(|id| self.state.is_as_of(instance, id));
         let group = self.groups.entry(instance.process.clone()).or_default();
+        let recreate = recreate || group.unique;
         // An instance of a failed deploy that serves is kept until the next deploy.
         let serves_on =
             !rolling && !recreate && instance.state == InstanceState::Ready && group.ways.is_subset(&ways);
@@ -254,6 +294,7 @@ impl<'a> Survey<'a> {
             InstanceState::Draining => &mut group.draining,
             _ if self.state.is_evicted(instance) => &mut group.evicted,
             _ if useless => &mut group.useless,
+            _ if stranded => &mut group.stranded,
             _ if !leaving && (fits || serves_on) => {
                 group.keep.push(replica);
                 return;
@@ -265,6 +306,11 @@ impl<'a> Survey<'a> {
         };
         place.push(replica);
         group.lingering += u32::from(lingers);
+    }
+
+    /// A process as the target declares it.
+    pub(super) fn process(&self, name: &Name) -> Option<&'a Process> {
+        self.release?.manifest.processes.get(name)
     }
 
     /// It may still run while it goes. What was on a lost node cannot be waited for.
@@ -320,7 +366,10 @@ impl<'a> Survey<'a> {
     /// How many may be placed now: the missing ones, with a surge of at most one. If old ones must stay until cutover,
     /// all are placed at once. With `recreate` the old ones must be gone first.
     pub(super) fn room(&self, group: &Group<'_>) -> u32 {
-        let missing = group.desired.saturating_sub(group.keep.len() as u32);
+        if group.rival.is_some() {
+            return 0;
+        }
+        let missing = group.desired.saturating_sub(group.keep.len() as u32 + self.unmoved(group));
         if self.strategy == Strategy::Recreate {
             return if self.is_clear(group) { missing } else { 0 };
         }
@@ -328,6 +377,22 @@ impl<'a> Survey<'a> {
             return missing;
         }
         missing.min((group.most + 1).saturating_sub(group.live()))
+    }
+
+    /// Whether an instance of the same process as the old ones may run on an offline node.
+    pub(super) fn has_unconfirmed(&self, group: &Group<'_>) -> bool {
+        let process = group.old.first().map(|replica| &replica.instance.process);
+        let mut own = self.state.instances_of(self.env_id).filter(|(_, it)| Some(&it.process) == process);
+        own.any(|(_, instance)| self.state.may_run(instance) && !self.lingers(instance))
+    }
+
+    /// How many instances on offline nodes may not be replaced now.
+    fn unmoved(&self, group: &Group<'_>) -> u32 {
+        let nodes: BTreeSet<_> = group.stranded.iter().map(|replica| replica.instance.node).collect();
+        let is_held =
+            |node: &_| move_hold(self.state, self.observed, (self.env_id, *node), self.now).is_some();
+        let held: BTreeSet<_> = nodes.into_iter().filter(is_held).collect();
+        group.stranded.iter().filter(|replica| held.contains(&replica.instance.node)).count() as u32
     }
 
     /// Whether nothing runs that a recreated instance must not overlap with: any outgoing instance during a change of
@@ -363,6 +428,7 @@ impl<'a> Survey<'a> {
         let process = process.and_then(|release| release.manifest.processes.get(&instance.process));
         match self.strategy {
             Strategy::Recreate => DurationMs::from_ms(0),
+            Strategy::Rolling if self.state.is_unique(instance) => DurationMs::from_ms(0),
             Strategy::Rolling => {
                 process.map_or(limits::DRAIN_OPEN, |own| own.stop_grace.max(limits::DRAIN_OPEN))
             }

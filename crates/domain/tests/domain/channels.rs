@@ -61,6 +61,17 @@ fn a_channel_gets_the_alerts_that_it_was_created_for() {
 }
 
 #[test]
+fn a_channel_gets_a_raised_alert_once() {
+    use holdfast_domain::{Alert, SchedulerCommand};
+    let mut world = World::new();
+    let channel = create(&mut world, "ops", &["drain.stuck"]).expect("created");
+    for alert in [Alert::DrainStuck, Alert::DrainStuck, Alert::Suspicion] {
+        world.ok(Command::Scheduler(SchedulerCommand::Raise { alert, text: "why".into() }));
+    }
+    assert_eq!(world.state.webhooks.all[&channel].waiting.len(), 1);
+}
+
+#[test]
 fn what_a_channel_cannot_report_and_names_in_use_are_refused() {
     let mut world = World::new();
     assert!(matches!(create(&mut world, "ops", &["deploy.succeeded"]), Err(Rejection::Invalid { .. })));

@@ -488,6 +488,7 @@ fn every_event() -> Vec<Event> {
     events.extend(channels::events());
     events.extend(crate::certificates::events());
     events.extend(crate::http_routes::events());
+    events.extend(crate::network::events_of_hosts());
     events
 }
 
@@ -571,10 +572,14 @@ const fn place(event: &Event) -> usize {
         Event::Registry(_) => 55,
         Event::RouteConfigured { .. } => 56,
         Event::Certificate(_) => 57,
+        Event::NodeConfigured { .. } => 58,
+        Event::Overlay(_) => 59,
+        Event::PrefixesAssigned { .. } => 60,
+        Event::Scheduler(_) => 61,
     }
 }
 
-const VARIANTS: usize = 58;
+const VARIANTS: usize = 62;
 /// How many of them there were when format 1 began.
 const BEGAN_WITH: usize = 33;
 
@@ -599,7 +604,16 @@ fn kinds_tell_variants_apart() {
     let of_certificates = crate::certificates::events().len();
     assert_eq!(
         kinds.len(),
-        VARIANTS - 7 + of_certificates + changes().len() + 4 + Config::KINDS.len() + 8 + 5 + 1
+        VARIANTS - 7
+            + of_certificates
+            + (crate::overlay::events().len() - 1)
+            + changes().len()
+            + 4
+            + Config::KINDS.len()
+            + 8
+            + 5
+            + 1
+            + (crate::loss::events().len() - 1)
     );
     assert!(Config::KINDS.iter().all(|kind| kinds.contains(kind)));
 }

@@ -75,10 +75,12 @@ fn neither_kind_of_join_token_works_for_the_other() {
     assert_eq!(crossed, Err(Rejection::TokenDead));
     let enrol = |join| {
         Command::Node(NodeCommand::Enrol {
+            addressing: Default::default(),
             join,
             name: name("n1"),
             roles: Default::default(),
             capacity: Capacity { memory: ByteSize::from_mib(64), cpu: MilliCpu::new(100) },
+            labels: Default::default(),
             credential: [9; 32],
         })
     };

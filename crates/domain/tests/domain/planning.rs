@@ -13,7 +13,7 @@ use types::{
     plan::{Change, NodeRole, Reason},
 };
 
-fn pass(world: &mut World) {
+pub fn pass(world: &mut World) {
     world.wait(DurationMs::from_secs(1));
     world.lease_all();
     world.agents(&mut |_, _| Change::Ready);
@@ -253,7 +253,7 @@ fn instances_of_a_lost_node_are_replaced_unless_most_nodes_seem_lost() {
     let count = |world: &World, node: NodeId| {
         world.state.instances_on(node).filter(|(_, found)| found.is_live()).count()
     };
-    (0..28).for_each(|_| pass(&mut world));
+    (0..9).for_each(|_| pass(&mut world));
     assert_eq!(
         (count(&world, a), world.state.nodes[&a].health),
         (1, NodeHealth::Reachable),
@@ -315,8 +315,7 @@ fn place(world: &World, asks: &[Ask]) -> Vec<Placed> {
 fn placement_refuses_with_a_reason_per_node() {
     let mut world = World::new();
     let env = EnvId::from_u128(1);
-    let ask =
-        Ask { env, process: name("web"), memory: ByteSize::from_mib(64), cpu: MilliCpu::new(1), count: 1 };
+    let ask = Ask::new(env, &name("web"), &types::manifest::Process::new(ByteSize::from_mib(64)), 1);
     let none = place(&world, std::slice::from_ref(&ask)).remove(0).unplaced.expect("no nodes");
     assert_eq!(none.to_string(), "no node has room: no node has joined as an agent");
     let silent = world.node("silent", &[NodeRole::Agent], ByteSize::from_mib(512));
@@ -344,6 +343,8 @@ fn many_are_placed_evenly_and_never_beyond_memory() {
         process: name(process),
         memory: ByteSize::from_mib(mib),
         cpu: MilliCpu::new(250),
+        rules: Default::default(),
+        kept: Vec::new(),
         count,
     };
     let asks = vec![

@@ -79,7 +79,7 @@ enum Act {
 
 fn act() -> impl Strategy<Value = Act> {
     let worker = prop::option::of(1..3u32);
-    let shape = prop_oneof![2 => Just(0u8), 1 => 0..64u8];
+    let shape = prop_oneof![2 => Just(0u8), 1 => 0..128u8];
     prop_oneof![
         4 => (0..2u8, 0..6u8, 1..4u32, worker, 1..5u64, shape)
             .prop_map(|(app, tag, web, worker, mib, shape)| {
@@ -145,7 +145,7 @@ fn nth_live(world: &World, nth: usize) -> Option<InstanceId> {
 }
 
 /// Bit by bit: another port, PROXY protocol, the route leads to the other process, a second route, a time to be stable,
-/// old ones go first.
+/// old ones go first, the worker is unique.
 fn shaped(declared: Manifest, shape: u8) -> Manifest {
     let (port, number) = if shape & 1 == 0 { ("http", 8080) } else { ("web", 9090) };
     let proxy_protocol = if shape & 2 == 0 { ProxyProtocol::Off } else { ProxyProtocol::V2 };
@@ -160,6 +160,9 @@ fn shaped(declared: Manifest, shape: u8) -> Manifest {
     }
     if shape & 32 != 0 {
         declared.deploy.strategy = DeployStrategy::Recreate;
+    }
+    if let Some(worker) = declared.processes.get_mut(&name("worker")).filter(|_| shape & 64 != 0) {
+        (worker.unique, worker.replicas) = (true, 1);
     }
     if shape & 4 != 0 && declared.processes.contains_key(&name("worker")) {
         declared.routes[0].process = name("worker");

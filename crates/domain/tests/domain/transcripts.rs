@@ -392,10 +392,12 @@ impl Story {
         let roles = [NodeRole::Agent].into();
         let capacity = types::plan::Capacity::default();
         self.submit(Command::Node(NodeCommand::Enrol {
+            addressing: Default::default(),
             join,
             name: name("second"),
             roles,
             capacity,
+            labels: Default::default(),
             credential: [8; 32],
         }));
     }

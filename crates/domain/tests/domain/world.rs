@@ -150,10 +150,12 @@ impl World {
         let capacity = Capacity { memory, cpu: MilliCpu::new(4000) };
         let (named, held) = (name(text), roles.clone());
         let events = self.ok(Command::Node(NodeCommand::Enrol {
+            addressing: Default::default(),
             join,
             name: named,
             roles: held,
             capacity,
+            labels: Default::default(),
             credential,
         }));
         let Event::NodeEnrolled { node, .. } = events[0] else { panic!("a node") };
@@ -336,10 +338,10 @@ impl World {
         };
         let heard = |id: &NodeId| {
             let seen = self.observed.nodes.get(id).and_then(|seen| seen.edge.as_ref());
-            let last = seen.map_or(self.observed.since, |seen| seen.last.max(self.observed.since));
-            self.now < last.plus(types::limits::LEASE_OFFLINE)
+            self.now < self.observed.expiry(seen)
         };
-        let all = state.nodes.iter().filter(|(_, node)| active(&node.as_ref()));
+        let all =
+            state.nodes.iter().filter(|(id, node)| active(&node.as_ref()) && !state.scheduler.is_lost(**id));
         let live = all.clone().filter(|(id, node)| node.health == NodeHealth::Reachable && heard(id));
         (all.count(), live.count())
     }
@@ -367,7 +369,7 @@ impl World {
                 !node.roles.contains(&NodeRole::Edge)
                     || node.health == NodeHealth::Offline
                     || seen.is_some_and(|seen| seen.generation >= generation)
-                    || seen.is_none_or(|seen| self.now >= seen.last.plus(types::limits::LEASE_OFFLINE))
+                    || seen.is_none_or(|seen| self.now >= self.observed.expiry(Some(seen)))
             })
         };
         state
@@ -393,7 +395,10 @@ impl World {
                 self.check_stays_up(before, instance);
                 self.check_is_proven(before, instance);
             }
-            Event::InstanceAllocated { instance, .. } => self.check_runs_alone(before, instance),
+            Event::InstanceAllocated { instance, .. } => {
+                self.check_runs_alone(before, instance);
+                self.check_is_unique(before, instance);
+            }
             Event::InstanceReleased { instance, .. } => {
                 let unused = !before.instances[&instance].was_ready;
                 assert!(unused || !self.edges_are_dark(before), "edges may still send to {instance}");
@@ -433,7 +438,9 @@ impl World {
             return;
         };
         let is_replaced = instance.state == InstanceState::Ready && !before.is_as_of(instance, rolling);
-        let is_free = before.is_evicted(instance) || before.strategy(env) == Strategy::Recreate;
+        let declared = before.releases[&deploy.release].manifest.processes.get(&instance.process);
+        let is_unique = before.is_unique(instance) || declared.is_some_and(|process| process.unique);
+        let is_free = before.is_evicted(instance) || is_unique || before.strategy(env) == Strategy::Recreate;
         if !is_replaced || is_free || deploy.state == DeployState::Cutover {
             return;
         }
@@ -453,6 +460,15 @@ impl World {
             "{} makes way for what is not stable: {left} left of {served}",
             instance.process
         );
+    }
+
+    /// `unique_runs_once`
+    fn check_is_unique(&self, before: &State, id: InstanceId) {
+        let new = &self.state.instances[&id];
+        for (other, found) in before.instances_of(new.env).filter(|(_, found)| found.process == new.process) {
+            let is_gone = !found.holds_memory() || before.scheduler.is_lost(found.node);
+            assert!(is_gone || !(before.is_unique(found) || before.is_unique(new)), "{other} beside {id}");
+        }
     }
 
     /// What is recreated meets nothing that it replaces.
@@ -482,7 +498,8 @@ impl World {
         if !manifest.processes.contains_key(&instance.process) {
             return;
         }
-        if before.strategy(env) == Strategy::Recreate {
+        let is_unique = before.is_unique(instance) || manifest.processes[&instance.process].unique;
+        if is_unique || before.strategy(env) == Strategy::Recreate {
             return;
         }
         let wanted = before.wanted(env).get(&instance.process).copied().unwrap_or(0) as usize;

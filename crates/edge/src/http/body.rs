@@ -1,6 +1,7 @@
 //! Bodies on their way through the edge: passed on frame by frame, with the limits of their route.
 
 use super::{client::Client, exchange::Exchange, pages::Refusal, pool::Borrowed, send_timeout};
+use crate::hosts::Lost;
 use bytes::Bytes;
 use hyper::{
     Version,
@@ -175,6 +176,8 @@ pub struct Downloading {
     /// Since when the edge waits for the next frame.
     waiting_since: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
+    /// Made when the edge first has to wait.
+    lost: Option<Lost>,
 }
 
 impl Download {
@@ -192,6 +195,7 @@ impl Download {
             version,
             waiting_since: None,
             timer: None,
+            lost: None,
         }))
     }
 }
@@ -199,6 +203,12 @@ impl Download {
 impl Downloading {
     fn poll(&mut self, context: &mut Context<'_>) -> Polled {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            let Borrowed { target, chosen, .. } = &self.connection;
+            if Pin::new(self.lost.get_or_insert_with(|| target.host.lost(*chosen))).poll(context).is_ready() {
+                self.lost = None;
+                self.exchange.report(&"the host of the instance does not answer; the response is cut off");
+                return Poll::Ready(Some(Err(Refusal::BadGateway)));
+            }
             ready!(self.poll_idle(context));
             self.exchange.report(&"the response was idle for too long and is cut off");
             return Poll::Ready(Some(Err(Refusal::Timeout)));

@@ -33,6 +33,13 @@ const WINDOW: u32 = 256 << 10;
 #[derive(Debug, Default)]
 pub struct Pool(Mutex<Connections>);
 
+impl Pool {
+    /// Gives no further request to any of them.
+    pub fn clear(&self) {
+        self.0.lock().all.clear();
+    }
+}
+
 #[derive(Debug, Default)]
 struct Connections {
     /// Each with the time of its last use; the newest are last.
@@ -76,6 +83,8 @@ pub struct Borrowed {
     pub target: Arc<Target>,
     /// Whether it has carried a request before.
     pub is_reused: bool,
+    /// When it was chosen for its request.
+    pub chosen: Instant,
 }
 
 impl Borrowed {
@@ -87,7 +96,7 @@ impl Borrowed {
         let place = all.iter().rposition(is_usable)?;
         all[place].1 = now;
         let sender = all[place].0.share().unwrap_or_else(|| all.remove(place).0);
-        Some(Self { sender: Some(sender), target: Arc::clone(target), is_reused: true })
+        Some(Self { sender: Some(sender), target: Arc::clone(target), is_reused: true, chosen: now })
     }
 
     /// Begins HTTP on a new connection.
@@ -130,7 +139,12 @@ impl Borrowed {
         if let Some(shared) = sender.share() {
             keep(target, shared);
         }
-        Ok(Self { sender: Some(sender), target: Arc::clone(target), is_reused: false })
+        Ok(Self {
+            sender: Some(sender),
+            target: Arc::clone(target),
+            is_reused: false,
+            chosen: Instant::now(),
+        })
     }
 
     /// The version that it speaks.

@@ -3,7 +3,8 @@
 //! A request goes to another instance only if the first has not taken it:
 //! - the connection was refused, or closed before a byte of the request was written: any request;
 //! - the connection was reset, as the kernel does if a program closes it without reading: a request with a safe method
-//!   (RFC 9110, 9.2.1) and no body, once.
+//!   (RFC 9110, 9.2.1) and no body, once;
+//! - the instance's host has fallen silent ([`crate::hosts`]): the same, although the request may have been processed.
 //!
 //! If an instance closes a kept-alive connection in the ordinary way while such a request is on its way, the request is
 //! sent once more to the same instance. So a request that crashes an instance reaches no second one.
@@ -207,11 +208,12 @@ fn respond(
         .respond(checked.as_ref().map_or_else(|refusal| refusal.status(), |(response, _)| response.status()));
     let mut response = match (checked, upgrade) {
         (Err(refusal), _) => pages::refusal(refusal, &exchange.id, form),
-        (Ok((mut response, _)), Some((client, _)))
+        (Ok((mut response, connection)), Some((client, _)))
             if response.status() == StatusCode::SWITCHING_PROTOCOLS =>
         {
             let (backend, owner) = (hyper::upgrade::on(&mut response), Arc::clone(&exchange.request.client));
-            owner.set_tunnel(Tunnel { client, backend, exchange });
+            let lost = connection.target.host.lost(connection.chosen);
+            owner.set_tunnel(Tunnel { client, backend, exchange, lost });
             response.map(|_| Download::Page(None))
         }
         (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange)),
@@ -266,19 +268,28 @@ async fn send(
         // What stays here is sent if the request is repeated. It is copied before it grows.
         let copy = if may_repeat { copy_of(request) } else { Request::default() };
         headers::prepare_request(request, origin, &exchange.id, connection.version());
+        let (target, chosen) = (Arc::clone(&connection.target), connection.chosen);
         let sent = tokio::select! {
             biased;
-            sent = connection.send(std::mem::replace(request, copy)) => sent,
+            sent = connection.send(std::mem::replace(request, copy)) => Some(sent),
+            _ = target.host.falls_silent(chosen) => None,
             refusal = expiry(&options, upload.as_deref()) => {
                 exchange.report(&refusal);
                 return Err(refusal);
             }
         };
         let mut error = match sent {
-            Ok(response) => return Ok((response, connection)),
-            Err(error) => error,
+            Some(Ok(response)) => return Ok((response, connection)),
+            Some(Err(error)) => error,
+            None if may_repeat => {
+                (choice, may_repeat) = (Choice::Avoid(target), false);
+                continue;
+            }
+            None => {
+                exchange.report(&"the host of the instance does not answer");
+                return Err(Refusal::BadGateway);
+            }
         };
-        let target = Arc::clone(&connection.target);
         choice = match error.take_message() {
             Some(unsent) => {
                 *request = unsent;
@@ -402,7 +413,9 @@ async fn connection_of(
         let pooled = match choice {
             Choice::Only(only) if !Arc::ptr_eq(only, target) => continue,
             // An ejected target is admitted again by a new connection.
-            Choice::Any if !target.is_ejected() => Borrowed::pooled(target, version, now),
+            Choice::Any if !target.is_ejected() && !target.host.is_silent() => {
+                Borrowed::pooled(target, version, now)
+            }
             _ => None,
         };
         if pooled.is_some() {

@@ -1,6 +1,7 @@
 //! Connections that have switched to another protocol, such as WebSocket.
 
 use super::{client::Client, exchange::Exchange};
+use crate::hosts::Lost;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use std::time::Duration;
@@ -13,10 +14,12 @@ pub struct Tunnel {
     pub client: OnUpgrade,
     pub backend: OnUpgrade,
     pub exchange: Box<Exchange>,
+    pub lost: Lost,
 }
 
 impl Tunnel {
-    /// Copies bytes in both directions until both have ended, one fails, or they are idle for too long.
+    /// Copies bytes in both directions until both have ended, one fails, they are idle for too long, or the instance's
+    /// host is lost.
     pub async fn run(mut self: Box<Self>, client: &Client) {
         let (Ok(front), Ok(back)) = (self.client.await, self.backend.await) else { return };
         let (mut front, mut back) = (TokioIo::new(front), TokioIo::new(back));
@@ -34,6 +37,7 @@ impl Tunnel {
                 self.exchange.bytes = copied.map_or(0, |(_, down)| down);
             }
             () = idle => {}
+            () = &mut self.lost => {}
         }
     }
 }

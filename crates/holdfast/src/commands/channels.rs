@@ -30,7 +30,18 @@ pub enum ChannelsVerb {
 }
 
 /// What a channel can report.
-const ALERTS: [&str; 4] = ["deploy.failed", "backup.failed", "node.offline", "certificate.expiring"];
+const ALERTS: [&str; 10] = [
+    "deploy.failed",
+    "backup.failed",
+    "node.offline",
+    "certificate.expiring",
+    "edge.down",
+    "overlay.partition",
+    "drain.stuck",
+    "scheduler.suspicion",
+    "scheduler.move_limit",
+    "scheduler.restarted",
+];
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Kind {

@@ -6,7 +6,9 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::{Code, EnvStatus, Explanation, ExplanationLine, InstanceRow, Problem, RouteRow, routes};
+use api::{
+    Code, EnvStatus, Explanation, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes,
+};
 
 /// Explains the environment, or the parts of it whose subject has `what` in it.
 pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
@@ -14,8 +16,17 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
     let mut explanation = context.read(routes::EXPLAIN, &place.names()).await?;
     if let Some(what) = what {
         explanation.lines.retain(|line| line.subject.contains(what));
+        let is_meant = |row: &&PlacementRow| {
+            row.process.as_str().contains(what)
+                || row.instances.iter().any(|id| id.to_string().contains(what))
+        };
+        // An exact name of a process is not looked for in ids.
+        let exact = explanation.placement.iter().find(|row| row.process.as_str() == what);
+        let meant =
+            exact.or_else(|| explanation.placement.iter().find(is_meant)).map(|row| row.process.clone());
+        explanation.placement.retain(|row| Some(&row.process) == meant.as_ref());
         if explanation.lines.is_empty() {
-            return as_declared(context, &place, what).await;
+            return as_declared(context, &place, what, explanation.placement).await;
         }
     }
     if !context.form.is_text() {
@@ -35,11 +46,35 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
             output::line(&format!("  since     event {event}"));
         }
     }
+    print_placement(&explanation.placement);
     Ok(())
 }
 
+/// Each process node by node. With one node there is no choice to explain.
+fn print_placement(rows: &[PlacementRow]) {
+    for rows in rows.chunk_by(|one, other| one.process == other.process).filter(|rows| rows.len() > 1) {
+        let cut = if rows.len() < types::limits::EXPLAINED_NODES { "" } else { " (the first nodes only)" };
+        output::line("");
+        output::line(&format!("placement of {}{cut}", rows[0].process));
+        let width = rows.iter().map(|row| row.node.as_str().len()).max().unwrap_or(0);
+        for row in rows {
+            output::line(&format!(
+                "  {:width$}  runs {}  {}",
+                row.node.as_str(),
+                row.instances.len(),
+                row.why
+            ));
+        }
+    }
+}
+
 /// There is no explanation for `what`: it is as declared, or does not exist.
-async fn as_declared(context: &Context, place: &EnvironmentName, what: &str) -> Result<(), Failure> {
+async fn as_declared(
+    context: &Context,
+    place: &EnvironmentName,
+    what: &str,
+    placement: Vec<PlacementRow>,
+) -> Result<(), Failure> {
     let status = context.read(routes::ENV, &place.names()).await?;
     let instances = context.rows(routes::INSTANCES, &place.names()).await?;
     let things = things(&status, &instances);
@@ -61,8 +96,10 @@ async fn as_declared(context: &Context, place: &EnvironmentName, what: &str) -> 
         why => format!("{}: {}, {why}", line.subject, line.actual),
     };
     let texts: Vec<String> = lines.iter().map(say).collect();
-    context.form.print(&Explanation { summary: texts.join("\n"), lines }, || {
-        texts.iter().for_each(|line| output::line(line))
+    let explanation = Explanation { summary: texts.join("\n"), lines, placement };
+    context.form.print(&explanation, || {
+        texts.iter().for_each(|line| output::line(line));
+        print_placement(&explanation.placement);
     });
     Ok(())
 }

@@ -13,6 +13,7 @@ mod config;
 pub mod confirm;
 mod contexts;
 mod delete;
+mod dns;
 mod doctor;
 mod environments;
 mod events;
@@ -21,10 +22,12 @@ mod explanation;
 mod follow;
 mod images;
 mod instances;
+mod links;
 mod log;
 mod logs;
 mod next_step;
 mod nodes;
+mod placement;
 mod registries;
 mod requests;
 mod secrets;
@@ -109,6 +112,8 @@ pub enum Daily {
     Envs(OptionalVerb<environments::EnvsVerb>),
     /// List routes
     Routes,
+    /// Print the DNS records to set for the routes
+    Dns,
     /// Manage the certificates of HTTP routes
     Certs(OptionalVerb<certificates::CertsVerb>),
     /// Manage nodes
@@ -156,6 +161,10 @@ pub enum Daily {
         /// The data directory of a role
         #[arg(long, env = "HOLDFAST_DATA_DIR", default_value = ".holdfast", value_name = "DIR")]
         data_dir: PathBuf,
+        /// The DNS server that is asked for the hosts of routes, as in 192.0.2.53:53 [default: the resolver of the
+        /// system]
+        #[arg(long, value_name = "ADDRESS")]
+        resolver: Option<std::net::SocketAddr>,
     },
     /// Generate a shell completion script
     Completion {
@@ -263,8 +272,9 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Views(OptionalVerb { verb }) => views::run(context, verb).await,
         Daily::Whoami => tokens::whoami(context).await,
         Daily::Version => version::run(context).await,
-        Daily::Doctor { data_dir } => {
-            doctor::run(context, &data_dir).await;
+        Daily::Dns => dns::run(context).await,
+        Daily::Doctor { data_dir, resolver } => {
+            doctor::run(context, &data_dir, resolver).await;
             Ok(())
         }
         Daily::Log(_) | Daily::Completion { .. } | Daily::Contexts(_) | Daily::Manual { .. } => {

@@ -1,24 +1,59 @@
 //! `nodes`
 
 use super::{
+    confirm::OptionalReasonArgs,
     delete::{self, NodeArgs},
-    follow,
+    follow, placement,
+    write::Executed,
 };
 use crate::{context::Context, failure::Failure, output};
-use api::{JoinTokenRequest, routes};
+use api::{JoinTokenRequest, ServerAddress, routes};
 use clap::Subcommand;
+use std::net::{IpAddr, SocketAddr};
 use types::DurationMs;
+
+const LOOPBACK_ONLY: &str = "the server listens on loopback only, so other machines cannot join yet: restart it with \
+    --listen 0.0.0.0:7070 (the package: set `listen` in /etc/holdfast/up.toml, then systemctl restart holdfast), and \
+    create a new token";
 
 #[derive(Debug, Subcommand)]
 pub enum NodesVerb {
     /// List nodes
     List,
     /// Drain a node: move its instances to other nodes, and place no new ones on it
+    ///
+    /// Returns at once. With --wait it returns when the node has no instances left.
     Drain { node: String },
+    /// Set or remove labels of a node; the label `zone` names its zone
+    Label {
+        node: String,
+        /// NAME=VALUE sets a label, NAME- removes it
+        #[arg(required = true, value_name = "LABEL", value_parser = placement::label_change)]
+        changes: Vec<placement::LabelChange>,
+    },
+    /// Change a setting of a node
+    Set {
+        node: String,
+        /// How many instances move at a time when the node is drained
+        #[arg(long, value_name = "COUNT")]
+        drain_parallel: u32,
+    },
     /// Allow instances on a drained or disabled node again
     Activate { node: String },
+    /// List the links between hosts, with round-trip time, loss and MTU
+    Links,
+    /// Replace the WireGuard key of a node; open connections continue
+    RotateKey { node: String },
     /// Disable a node: stop its instances immediately, even if they cannot run elsewhere
     Disable(NodeArgs),
+    /// Confirm that offline nodes are switched off: all their instances are replaced, unique ones too
+    ConfirmLost {
+        /// The names or ids of the nodes; each is confirmed separately
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+        #[command(flatten)]
+        why: OptionalReasonArgs,
+    },
     /// Remove a disabled node and revoke its credential
     Remove(NodeArgs),
     /// Create a single-use join token, with which a machine becomes a node
@@ -36,20 +71,90 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
         NodesVerb::Disable(args) => {
             return delete::node(context, "disable", routes::NODE_DISABLE, args).await;
         }
+        NodesVerb::ConfirmLost { nodes, why } => return confirm_lost(context, nodes, why).await,
         NodesVerb::Remove(args) => return delete::node(context, "remove", routes::NODE_REMOVE, args).await,
+        NodesVerb::Links => return super::links::list(context).await,
+        NodesVerb::RotateKey { node } => context.write(routes::NODE_ROTATE_KEY, &[&node], &()).await?,
+        NodesVerb::Drain { node } if context.is_wait_explicit => {
+            return placement::drain_and_wait(context, &node).await;
+        }
         NodesVerb::Drain { node } => context.write(routes::NODE_DRAIN, &[&node], &()).await?,
+        NodesVerb::Label { node, changes } => {
+            context.write(routes::NODE_SETTINGS, &[&node], &placement::settings(changes)).await?
+        }
+        NodesVerb::Set { node, drain_parallel } => {
+            let settings = api::NodeSettings { drain_parallel: Some(drain_parallel), ..Default::default() };
+            context.write(routes::NODE_SETTINGS, &[&node], &settings).await?
+        }
         NodesVerb::Activate { node } => context.write(routes::NODE_ACTIVATE, &[&node], &()).await?,
         NodesVerb::JoinToken { expires_in } => {
             let request = JoinTokenRequest { expires_in };
-            context.write(routes::JOIN_TOKENS, &[], &request).await?
+            let done = context.write(routes::JOIN_TOKENS, &[], &request).await?;
+            return print_join_command(context, done).await;
         }
     };
     follow::print_receipt(context, done).await
 }
 
+/// Prints the receipt of a join token; for people, with the command to run on the new machine.
+async fn print_join_command(context: &Context, mut done: Executed) -> Result<(), Failure> {
+    let Some(secret) = done.receipt.result.secret.as_mut().filter(|_| context.form.is_text()) else {
+        return follow::print_receipt(context, done).await;
+    };
+    let server = url_for_others(&context.client.server(), edge::own_addresses().first().copied());
+    let url = server.as_deref().unwrap_or("https://SERVER:7070");
+    *secret = format!("sudo holdfast join {} --token {secret}", api::shell::quoted(url));
+    follow::print_receipt(context, done).await?;
+    output::note(match server {
+        Some(_) => "run this on the new machine; the token works once",
+        None => LOOPBACK_ONLY,
+    });
+    Ok(())
+}
+
+/// The URL of this command's server for another machine; none if it listens on loopback only. A server that serves TLS
+/// at a loopback address listens on all addresses of this machine, of which `own` is one. The fingerprint is left out:
+/// it is in the token.
+fn url_for_others(server: &str, own: Option<IpAddr>) -> Option<String> {
+    let address = server.parse::<ServerAddress>().ok()?;
+    let (place, port) = (address.url.strip_prefix("https://")?, address.port()?);
+    let is_loopback = place.parse::<SocketAddr>().is_ok_and(|place| place.ip().is_loopback());
+    Some(match (is_loopback || place.split(':').next() == Some("localhost"), own) {
+        (false, _) => address.url.clone(),
+        (true, Some(own)) => format!("https://{}", SocketAddr::new(own, port)),
+        (true, None) => format!("https://{}:{port}", crate::roles::host_name()),
+    })
+}
+
+async fn confirm_lost(context: &Context, nodes: Vec<String>, why: OptionalReasonArgs) -> Result<(), Failure> {
+    if nodes.len() > 1 && why.confirm.confirm.is_some() {
+        return Err(Failure::usage(
+            "a token confirms only one node",
+            "holdfast nodes confirm-lost NODE --explain",
+        ));
+    }
+    for node in nodes {
+        let args = NodeArgs { node, why: why.clone() };
+        delete::node(context, "confirm-lost", routes::NODE_CONFIRM_LOST, args).await?;
+    }
+    Ok(())
+}
+
 async fn list(context: &Context) -> Result<(), Failure> {
-    let rows = context.rows(routes::NODES, &[]).await?;
+    let mut rows = context.rows(routes::NODES, &[]).await?;
+    // Only the leader gets leases. Without one, or with --stale, what this server knows has to do.
+    let is_unheard = rows.iter().any(|row| row.last_seen.is_none() || row.state == "suspected");
+    if is_unheard && context.client.age().is_none() {
+        rows = context.rows_with(routes::NODES, &[], &[("consistency", "leader")]).await.unwrap_or(rows);
+    }
     output::rows(context.form, &rows, context.client.time());
+    super::links::print_errors(context, &rows);
+    if let Some(why) = rows.iter().find_map(|row| row.held.as_ref()) {
+        context.form.note(&format!("note: {why}"));
+    }
+    for (node, drain) in rows.iter().filter_map(|row| Some((&row.name, row.drain.as_ref()?))) {
+        context.form.note(&format!("note: {node}: {drain}"));
+    }
     for (node, why) in rows.iter().filter_map(|row| Some((&row.name, row.apart.as_ref()?))) {
         context.form.note(&format!("note: {node}: {why}"));
     }

@@ -47,6 +47,8 @@ pub struct Context {
     pub form: Form,
     /// Whether to wait until an operation has completed.
     pub wait: bool,
+    /// `--wait` was given. A drain is waited for only then: it may have no end.
+    pub is_wait_explicit: bool,
     /// The maximum time to wait, if it was given.
     pub timeout: Option<DurationMs>,
     app: Option<Name>,
@@ -147,6 +149,7 @@ impl Context {
             app: global.app.clone().or(here).or(saved.app),
             form: global.form(),
             wait: !global.no_wait,
+            is_wait_explicit: global.wait,
             timeout: global.timeout,
             request_id: global.request_id,
         })

@@ -241,6 +241,22 @@ holdfast.toml:1:10: schema: is 2, and this Holdfast reads schema 1
 }
 
 #[test]
+fn wrong_placement_rules_are_shown_where_they_stand() {
+    for (rules, expected) in [
+        ("one_per_hots = true", "one_per_host"),
+        ("require = { disk = \"fast ssd\" }", "is not a valid label value"),
+        ("require = { Disk = \"ssd\" }", "lower-case letters"),
+        (
+            "prefer = { zone = \"b\" }\nrequire = { zone = \"a\" }",
+            "has no effect, because zone=a is required",
+        ),
+    ] {
+        let error = error_for("[[routes]]", &format!("[processes.web.placement]\n{rules}\n[[routes]]"));
+        assert!(error.starts_with("holdfast.toml:16:") && error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn what_is_no_toml_is_shown_where_it_breaks() {
     let error = error_for("replicas = 2", "replicas = = 2");
     assert!(error.starts_with("holdfast.toml:11:12: this is not TOML: "), "{error}");

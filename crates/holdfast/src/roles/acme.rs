@@ -46,7 +46,7 @@ impl AcmeArgs {
     /// An option cannot be used.
     pub fn client(self) -> Result<Acme, Failure> {
         if self.acme_directory == "off" {
-            return Ok(Acme::default());
+            return Ok(Acme::off(self.acme_resolver));
         }
         let unusable = |what| Failure::usage(what, "holdfast server --help describes the --acme-… options");
         let key = self.acme_eab_key_file.map(|file| {

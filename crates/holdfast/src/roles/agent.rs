@@ -3,6 +3,7 @@
 use super::{
     identity::{NewNode, NodeArgs},
     options::{EgressArgs, InstancesArgs},
+    overlay::OverlayArgs,
     process, sd_notify,
 };
 use crate::{args::Global, failure::Failure};
@@ -30,6 +31,8 @@ pub struct AgentArgs {
     #[command(flatten)]
     pub instances: InstancesArgs,
     #[command(flatten)]
+    pub overlay: OverlayArgs,
+    #[command(flatten)]
     pub egress: EgressArgs,
 }
 
@@ -39,10 +42,15 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     require_root()?;
     let data_dir = process::data_dir(&args.node.common.data_dir)?;
     let capacity = capacity(&args)?;
-    let new = NewNode { roles: vec![NodeRole::Agent], capacity: capacity.unwrap_or_else(agent::capacity) };
+    let new = NewNode {
+        instance_range: args.instances.instance_range,
+        roles: vec![NodeRole::Agent],
+        capacity: capacity.unwrap_or_else(agent::capacity),
+    };
     let (identity, client) = args.node.connect(&global, &data_dir, new).await?;
+    let has_overlay = args.overlay.is_wanted(&args.instances.edges, &data_dir);
     let config = Config {
-        data_dir,
+        data_dir: data_dir.clone(),
         node: identity.node,
         cluster: identity.cluster.clone(),
         metrics: Some(args.metrics),
@@ -54,8 +62,16 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         logs_to: args.instances.logs_to,
         program: Some(process::EXECUTABLE.into()),
     };
-    let agent = Agent::start(config, Arc::new(rt::RealDisk), client).await;
+    let agent = Agent::start(config, Arc::new(rt::RealDisk), client.clone()).await;
     let agent = agent.map_err(|error| Failure::cannot_start(process::whole(&error), None))?;
+    // Before instances start, so that none sends to another host unencrypted.
+    if has_overlay {
+        args.overlay.start((identity.node, NodeRole::Agent), &data_dir, client, shutdown.clone()).await;
+    } else {
+        tracing::warn!(
+            "this host keeps its own routing because of --edge; pass --advertise to enter the overlay"
+        );
+    }
     tracing::info!(node = %identity.node, "the agent is running");
     sd_notify::ready("running; instances keep running when this service stops");
     agent.run(shutdown).await;

@@ -2,7 +2,8 @@
 
 use super::{
     identity::{NewNode, NodeArgs},
-    options::RoutingArgs,
+    options::{PublicArgs, RoutingArgs},
+    overlay::OverlayArgs,
     process, sd_notify,
 };
 use crate::{args::Global, failure::Failure};
@@ -18,26 +19,32 @@ pub struct EdgeArgs {
     pub node: NodeArgs,
     #[command(flatten)]
     pub routing: RoutingArgs,
+    #[command(flatten)]
+    pub overlay: OverlayArgs,
+    #[command(flatten)]
+    pub public: PublicArgs,
 }
 
 /// Runs an edge until it is stopped.
 pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
     let shutdown = process::shutdown_signal()?;
     let data_dir = process::data_dir(&args.node.common.data_dir)?;
-    let new = NewNode { roles: vec![NodeRole::Edge], capacity: Capacity::default() };
+    let new = NewNode { instance_range: None, roles: vec![NodeRole::Edge], capacity: Capacity::default() };
     let (identity, client) = args.node.connect(&global, &data_dir, new).await?;
     let config = Config {
         listen_tls: Some(args.routing.tls_listen),
         listen_http: Some(args.routing.http_listen),
         max_connections: args.routing.max_connections as usize,
         listen_tcp_address: args.routing.tcp_address,
+        public_addresses: args.public.public_address,
         metrics: Some(args.routing.edge_metrics),
         successor: args.routing.drain_in_background,
         servers: server_ports(&identity.server, &client.learned().borrow()),
-        ..Config::new(data_dir)
+        ..Config::new(data_dir.clone())
     };
-    let edge =
-        Edge::start(config, Arc::new(rt::RealDisk), Some(client)).map_err(|error| start_failure(&error))?;
+    let edge = Edge::start(config, Arc::new(rt::RealDisk), Some(client.clone()))
+        .map_err(|error| start_failure(&error))?;
+    args.overlay.start((identity.node, NodeRole::Edge), &data_dir, client, shutdown.clone()).await;
     tracing::info!(node = %identity.node, tls = %args.routing.tls_listen, "the edge is running");
     sd_notify::ready("serving");
     edge.run(shutdown).await;

@@ -15,6 +15,7 @@ use api::{ClientError, EnrolRequest, Enrolled, Fingerprint, NodeClient, ServerAd
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeMap,
     io::ErrorKind,
     net::Ipv6Addr,
     path::{Path, PathBuf},
@@ -22,7 +23,8 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 use types::{
-    Name, NodeId, limits,
+    Labels, Name, NodeId, limits,
+    network::IpPrefix,
     plan::{Capacity, NodeRole},
 };
 
@@ -59,6 +61,9 @@ pub struct Identity {
     pub prefix: Ipv6Addr,
     /// The node's bearer token.
     pub credential: String,
+    /// The roles that it has enrolled with. Earlier versions did not store them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<NodeRole>,
 }
 
 /// What a node offers when it enrols.
@@ -68,6 +73,16 @@ pub struct NewNode {
     pub roles: Vec<NodeRole>,
     /// Its capacity for instances.
     pub capacity: Capacity,
+    /// The configured host-local range of its instances.
+    pub instance_range: Option<ipnet::Ipv4Net>,
+}
+
+/// The networks of this machine, which the ranges of the cluster must not overlap with.
+pub fn host_networks(instance_range: Option<ipnet::Ipv4Net>) -> BTreeMap<IpPrefix, String> {
+    let own = |range: ipnet::Ipv4Net| {
+        (IpPrefix::v4(range.network(), range.prefix_len()), "--instance-range".into())
+    };
+    agent::host_networks().into_iter().chain(instance_range.map(own)).collect()
 }
 
 impl NodeArgs {
@@ -123,13 +138,28 @@ impl Identity {
         server: &str,
         join_token: &str,
         name: Option<Name>,
-        NewNode { roles, capacity }: NewNode,
+        NewNode { roles, capacity, instance_range }: NewNode,
         path: &Path,
     ) -> Result<Self, Failure> {
         let (join_token, servers) = pinned_servers(join_token, server);
-        let request = EnrolRequest { join_token, name: name.unwrap_or_else(host_name), roles, capacity };
-        let Enrolled { node, credential, cluster, prefix } = send_enrolment(&servers, &request).await?;
-        let identity = Self { server: servers.join(","), node, cluster, prefix, credential };
+        let host_networks = Some(host_networks(instance_range));
+        let request = EnrolRequest {
+            host_networks,
+            join_token,
+            name: name.unwrap_or_else(host_name),
+            roles,
+            capacity,
+            labels: Labels::new(),
+            credential: None,
+        };
+        Self::enrol_at(&servers, &request, path).await
+    }
+
+    /// The same with a complete request.
+    pub async fn enrol_at(servers: &[String], request: &EnrolRequest, path: &Path) -> Result<Self, Failure> {
+        let Enrolled { node, credential, cluster, prefix } = send_enrolment(servers, request).await?;
+        let roles = request.roles.clone();
+        let identity = Self { server: servers.join(","), node, cluster, prefix, credential, roles };
         let text = toml::to_string(&identity).expect("an identity is plain data");
         files::replace_private(path, &text).map_err(|error| {
             let next = "make room or choose another --data-dir, then enrol again: holdfast nodes join-token";
@@ -179,7 +209,7 @@ async fn store_servers(
 
 /// The secret of a join token, and the servers with the fingerprint that the token carries: a machine trusts only the
 /// cluster that issued its token.
-fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
+pub fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
     let found = join_token.rsplit_once('.');
     let pinned = found.and_then(|(secret, pin)| Some((secret, pin.parse::<Fingerprint>().ok()?)));
     let Some((secret, pin)) = pinned else { return (join_token.to_owned(), servers(named)) };
@@ -196,9 +226,9 @@ fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
 /// request that was not sent can be repeated.
 async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<Enrolled, Failure> {
     let deadline = Instant::now() + limits::ENROL_WAIT.into();
-    let mut is_logged = false;
+    let (mut request, mut is_logged) = (request.clone(), false);
     for server in servers.iter().cycle() {
-        match NodeClient::enrol(server, fresh_request_id(), request).await {
+        match NodeClient::enrol(server, fresh_request_id(), &request).await {
             Ok(enrolled) => return Ok(enrolled),
             Err(error @ ClientError::NotSent { .. }) if Instant::now() < deadline => {
                 if !std::mem::replace(&mut is_logged, true) {
@@ -210,7 +240,16 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
                 let next = "start the server first; only the first start of a node needs it";
                 return Err(Failure::cannot_start(whole(&error), Some(next)));
             }
+            // Earlier servers refuse the unknown field, before they look at the token.
+            Err(ClientError::Problem(problem))
+                if request.host_networks.is_some() && problem.detail.contains("host_networks") =>
+            {
+                request.host_networks = None;
+            }
             Err(ClientError::Problem(problem)) => return Err((*problem).into()),
+            Err(error) if request.credential.is_some() => {
+                return Err(Failure::cannot_start(whole(&error), Some("the same command")));
+            }
             Err(error) => {
                 let what = format!("{error}; the join token may be used up");
                 let next = "create a new one: holdfast nodes join-token";
@@ -241,6 +280,7 @@ mod tests {
             cluster: "c".into(),
             prefix: "fd00::".parse().expect("valid"),
             credential: "hf_secret".into(),
+            roles: vec![NodeRole::Edge],
         }
     }
 

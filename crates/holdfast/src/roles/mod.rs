@@ -9,8 +9,11 @@ mod child;
 pub mod config_file;
 mod edge;
 mod identity;
+mod join;
 mod login_providers;
+mod machine;
 pub mod options;
+mod overlay;
 pub mod owner_token;
 mod ports;
 pub mod process;
@@ -31,6 +34,8 @@ use std::path::PathBuf;
 pub enum Role {
     /// Run server, agent and edge on this machine
     Up(Box<up::UpArgs>),
+    /// Make this machine a node of a cluster, and start agent and edge
+    Join(Box<join::JoinArgs>),
     /// Run the control plane
     Server(server::ServerArgs),
     /// Run the agent, which runs instances on this machine
@@ -63,6 +68,7 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
     };
     match role {
         Role::Up(args) => up::run(*args, global, command_line),
+        Role::Join(args) => join::run(*args, &global, command_line),
         Role::Server(args) => rt::block_on(&process::runtime()?, server::run(args)),
         Role::Agent(args) => rt::block_on(&process::runtime()?, agent::run(args, global)),
         Role::Edge(args) => rt::block_on(&process::edge_runtime()?, edge::run(args, global)),

@@ -14,7 +14,10 @@ use std::{
     path::PathBuf,
     str::FromStr,
 };
-use types::{ByteSize, DurationMs, PortRange, limits};
+use types::{
+    ByteSize, DurationMs, PortRange, limits,
+    network::{IpPrefix, Ranges},
+};
 
 /// Options of every role.
 #[derive(Clone, Debug, Args)]
@@ -36,6 +39,18 @@ pub struct ControlPlaneArgs {
     /// The ports that routes with a port of their own can use; must be the same on every server
     #[arg(long, value_name = "FIRST-LAST", default_value_t = limits::ROUTE_PORTS)]
     pub route_ports: PortRange,
+    /// How long a node may be silent before its instances are replaced; should be the same on every server
+    #[arg(long, env = "HOLDFAST_NODE_LEASE", value_name = "DURATION", default_value_t = limits::NODE_LEASE)]
+    #[arg(value_parser = node_lease)]
+    pub node_lease: DurationMs,
+    /// The network from which each new node gets a /22 for IPv4 between hosts [default: the one that the cluster has
+    /// used so far; at first 10.64.0.0/12]
+    #[arg(long, env = "HOLDFAST_IPV4_RANGE", value_name = "NETWORK", value_parser = Ranges::parse_ipv4)]
+    pub ipv4_range: Option<IpPrefix>,
+    /// The network from which each new node gets a /64 for its instances [default: the one that the cluster has used
+    /// so far; at first fd00::/8]
+    #[arg(long, env = "HOLDFAST_IPV6_RANGE", value_name = "NETWORK", value_parser = Ranges::parse_ipv6)]
+    pub ipv6_range: Option<IpPrefix>,
     #[command(flatten)]
     pub master_key: MasterKeyArgs,
     #[command(flatten)]
@@ -50,6 +65,12 @@ pub struct ControlPlaneArgs {
     pub webhook_again: DurationMs,
     #[command(flatten)]
     pub egress: EgressArgs,
+}
+
+fn node_lease(text: &str) -> Result<DurationMs, String> {
+    let lease = text.parse::<DurationMs>().map_err(|error| error.to_string())?;
+    let (least, most) = (limits::NODE_LEASE_MIN, limits::NODE_LEASE_MAX);
+    (least..=most).contains(&lease).then_some(lease).ok_or_else(|| format!("must be {least} to {most}"))
 }
 
 /// Where a server gets its master key.
@@ -194,6 +215,15 @@ pub struct InstancesArgs {
     /// otlp+https://HOST:PORT; can be repeated
     #[arg(long, env = "HOLDFAST_LOGS_TO", value_name = "URL", value_delimiter = ',')]
     pub logs_to: Vec<agent::Receiver>,
+}
+
+/// The addresses of an edge in DNS. `up` has this flag among those of its server, and passes it to both.
+#[derive(Clone, Debug, Args)]
+pub struct PublicArgs {
+    /// An address at which clients reach this edge, as behind NAT or a load balancer; can be repeated [default: the
+    /// addresses of this machine's default routes]
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    pub public_address: Vec<IpAddr>,
 }
 
 /// Options of an edge.

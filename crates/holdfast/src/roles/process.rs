@@ -49,9 +49,14 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 /// The same, but with one core a single thread, which need not look for the work of others.
 pub fn edge_runtime() -> Result<tokio::runtime::Runtime, Failure> {
     match std::thread::available_parallelism().map_or(1, usize::from) {
-        1 => build(tokio::runtime::Builder::new_current_thread()),
+        1 => single_thread(),
         _ => runtime(),
     }
+}
+
+/// A runtime on the calling thread.
+pub fn single_thread() -> Result<tokio::runtime::Runtime, Failure> {
+    build(tokio::runtime::Builder::new_current_thread())
 }
 
 fn build(mut builder: tokio::runtime::Builder) -> Result<tokio::runtime::Runtime, Failure> {

@@ -46,6 +46,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
         providers,
         master_key: control.master_key.source(),
         route_ports: control.route_ports,
+        ranges: types::network::Ranges { ipv4: control.ipv4_range, ipv6: control.ipv6_range },
         webhooks: WebhookSettings { allow: control.webhook_allow, again: control.webhook_again },
         acme: control.acme.client()?,
         egress: control.egress.policy(),
@@ -60,6 +61,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
         }
         Err(error) => return Err(start_failure(&error, &data_dir)),
     };
+    server.core().heartbeats().set_lease(control.node_lease);
     let url = server.url();
     if let Some(secret) = server.first_owner().filter(|_| !args.leave_owner_token) {
         owner_token::hand_over(&url, secret.reveal(), &data_dir);

@@ -5,9 +5,6 @@
 //! which `make setup` brings; without them it fails and says so. `UPDATE_IMAGES=1` keeps pictures in `docs/images`.
 
 #[allow(dead_code, reason = "shared with the tests of the cluster, which use all of it")]
-#[path = "../cluster/net.rs"]
-mod net;
-#[allow(dead_code, reason = "shared with the tests of the cluster, which use all of it")]
 #[path = "../cluster/scene.rs"]
 mod scene;
 #[allow(dead_code, reason = "shared with the tests of the cluster, which use all of it")]
@@ -24,3 +21,5 @@ mod provider;
 mod reading;
 mod steps;
 mod tls;
+
+use demo::net;

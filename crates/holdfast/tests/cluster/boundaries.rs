@@ -124,7 +124,7 @@ fn fm_p2_no_boundary_is_left_out() {
     // That of a join is in `joining`, that of webhooks in `webhooks`, that of master keys in the failure model's
     // `secrets`, those of a repair are in `damage`; those of writes, of acts that are requests and of the command
     // line are in the tests of operators' control, and those of certificates are with the runbooks.
-    let operators = ["write.", "act.explained", "act.judged", "act.done", "call."];
+    let operators = ["write.", "act.explained", "act.judged", "act.done", "call.", "placement."];
     let elsewhere = |at: &Failpoint| {
         [
             MemberAdmitted,

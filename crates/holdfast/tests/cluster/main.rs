@@ -17,7 +17,6 @@ mod hanging;
 mod joining;
 mod keys;
 mod ledger;
-mod net;
 mod nodes;
 mod operator;
 mod people;
@@ -30,3 +29,5 @@ mod tls;
 mod watches;
 mod webhooks;
 mod wire;
+
+use demo::net;

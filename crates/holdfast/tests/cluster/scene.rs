@@ -251,7 +251,7 @@ impl Cluster {
         let address = if self.is_reached { self.host(at).address() } else { Ipv4Addr::LOCALHOST };
         command.args(["server", "--listen", &format!("{address}:7070"), "--data-dir"]).arg(self.data(at));
         command.args(&self.flags);
-        command.env("HOLDFAST_KILL_AT", self.killer(at));
+        command.env("HOLDFAST_KILL_AT", self.killer(at)).env("HOLDFAST_NODE_LEASE", "30s");
         self.members[at].process = Some(Process::start(self.dir(), NAMES[at], &mut command)?);
         Ok(())
     }

@@ -495,10 +495,13 @@ async fn enrol(direct: &Client, called: &str) {
     let life = JoinTokenRequest { expires_in: DurationMs::from_secs(3600) };
     let secret = direct.write(routes::JOIN_TOKENS, &[], fresh(), &life).await.expect("made").result.secret;
     let request = EnrolRequest {
+        host_networks: None,
         join_token: secret.expect("its secret"),
         name: name(called),
         roles: vec![NodeRole::Agent],
         capacity: Capacity { memory: ByteSize::from_mib(1), cpu: MilliCpu::new(100) },
+        labels: Default::default(),
+        credential: None,
     };
     NodeClient::enrol(&direct.server(), fresh(), &request).await.expect("enrolled");
 }

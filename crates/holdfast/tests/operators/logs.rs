@@ -23,13 +23,20 @@ pub fn name(text: &str) -> Name {
 
 /// Makes an agent of this process, which runs nothing and is only asked, by the first server.
 pub async fn agent(scene: &Scene) -> NodeClient {
+    agent_named(scene, "somewhere").await
+}
+
+pub async fn agent_named(scene: &Scene, node: &str) -> NodeClient {
     let life = JoinTokenRequest { expires_in: DurationMs::from_secs(600) };
     let made = scene.client(0).write(routes::JOIN_TOKENS, &[], fresh(), &life).await.expect("a secret");
     let request = EnrolRequest {
+        host_networks: None,
         join_token: made.result.secret.expect("its secret"),
-        name: name("somewhere"),
+        name: name(node),
         roles: vec![NodeRole::Agent],
         capacity: Capacity { memory: ByteSize::from_mib(1024), cpu: MilliCpu::new(1000) },
+        labels: Default::default(),
+        credential: None,
     };
     let enrolled = NodeClient::enrol(&scene.url(0), fresh(), &request).await.expect("enrolled");
     NodeClient::new(&scene.url(0), &enrolled.credential).expect("a client")

@@ -9,9 +9,13 @@ mod clients;
 mod cut;
 mod layouts;
 mod logs;
+#[path = "../runbooks/page.rs"]
+#[allow(dead_code, reason = "the tests of runbooks use more of it")]
+mod page;
 mod prompt;
 mod proxy;
 mod rows;
 mod scene;
+mod scheduler;
 mod terminal;
 mod twice;

@@ -27,6 +27,8 @@ struct Member {
 pub struct Scene {
     members: Vec<Member>,
     token: String,
+    /// The lease of nodes, for servers that are started from now on.
+    pub lease: &'static str,
     dir: tempfile::TempDir,
     runtime: tokio::runtime::Runtime,
 }
@@ -56,7 +58,7 @@ impl Scene {
         });
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("an event loop");
-        let mut scene = Self { members: members.collect(), token: String::new(), dir, runtime };
+        let mut scene = Self { members: members.collect(), token: String::new(), lease: "30s", dir, runtime };
         let made = scene.place(0, &["cluster", "init"]).executed().expect("a founder");
         let token = made.stdout.split_whitespace().find(|word| word.starts_with("hf_"));
         scene.token = token.expect("the owner's token is printed").to_owned();
@@ -177,6 +179,7 @@ impl Scene {
     pub fn launch(&mut self, at: usize) {
         let (api, data) = (self.members[at].api.clone(), self.data(at).display().to_string());
         let mut command = self.command(&["server", "--listen", &api, "--data-dir", &data]);
+        command.args(["--node-lease", self.lease]);
         command.env("HOLDFAST_KILL_AT", self.killer(at)).env("HOLDFAST_LOG", "info,openraft=error");
         let process = Process::start(self.dir(), NAMES[at], &mut command).expect("a server");
         self.members[at].process = Some(process);
@@ -221,6 +224,12 @@ impl Scene {
     /// It stands still there instead.
     pub fn arm_to_stop(&self, at: usize, boundary: Failpoint) {
         arm(&self.killer(at), &format!("{} stop", boundary.name()));
+    }
+
+    /// Only the thread that gets there does `panic` or `hang`. Returns the file that wakes it.
+    pub fn arm_thread(&self, at: usize, boundary: Failpoint, action: &str) -> PathBuf {
+        arm(&self.killer(at), &format!("{} {action}", boundary.name()));
+        self.killer(at).with_extension("wake")
     }
 
     /// Waits until it has.

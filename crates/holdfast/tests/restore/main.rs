@@ -98,7 +98,7 @@ impl Scene {
 
     /// The same, with more flags.
     fn start_with(&mut self, data: &str, more: &[&str]) {
-        let own = ["server", "--data-dir", data, "--listen", &self.listen];
+        let own = ["server", "--data-dir", data, "--listen", &self.listen, "--node-lease", "30s"];
         let mut command = self.command(&[&own[..], more].concat());
         let mut server = Process::start(self.dir.path(), data, &mut command).expect("a server");
         let url = format!("http://{}", self.listen);

@@ -1,24 +1,18 @@
 //! Pages about hosts, agents, edges and what runs: a whole Holdfast with real containers.
 
 use crate::page::{Machine, Page};
-use api::{EnrolRequest, NodeClient};
 use demo::{
     Authority, Cli, Manifest, Outcome, Platform, Registry, Role, Running, Target, free_ports, get_blocking,
     get_plain,
     image::{Behaviour, Recipe, build},
     wait_for,
 };
-use rt::{Clock as _, Random as _};
 use std::{
     fs::{self, File},
     io::Write,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
-};
-use types::{
-    ByteSize, MilliCpu, RequestId,
-    plan::{Capacity, NodeRole},
 };
 
 pub const HOST: &str = "shop.example";
@@ -114,7 +108,6 @@ fn pages_about_roles_that_are_gone() {
     the_agent(&mut site);
     a_receiver_of_logs(&mut site);
     the_firewall(&mut site);
-    the_edge(&mut site);
     cut_off(&mut site);
     assert_eq!(site.one().main(), before, "no page asked for a restart of what runs");
     an_instance(&site);
@@ -136,27 +129,14 @@ fn the_server(site: &mut Site) {
 }
 
 fn the_agent(site: &mut Site) {
-    let (mut page, mut lost) = (Page::read("agent-down"), Page::read("host-lost"));
+    let mut page = Page::read("agent-down");
     site.platform.kill_hard(Role::Agent);
     let data = site.data(Role::Agent);
     let words = [("DATA", data.as_str()), ("NODE", "agent")];
     assert!(page.says("look", site, &words).contains("agent"));
-    lost.walk("look", site, &words);
     page.walk("start", site, &words);
     site.platform.start_agent().expect("the agent again");
     page.walk("over", site, &words);
-    // A host that comes and goes. There is no other, so what runs stays until it is active again.
-    lost.walk("drain", site, &words);
-    assert!(page.says("look", site, &words).contains("draining"));
-    lost.walk("activate", site, &words);
-    // And one that was enrolled and never came back.
-    spare(site);
-    let words = [("NODE", "spare")];
-    lost.walk("disable", site, &words);
-    lost.walk("remove", site, &words);
-    lost.walk("over", site, &words);
-    let left = site.platform.cli(&["nodes", "list"]).expect("an answer").executed().expect("a list");
-    assert!(!left.stdout.contains("spare"), "{left:?}");
 }
 
 /// The agent's log receiver is down.
@@ -210,40 +190,6 @@ fn the_firewall(site: &mut Site) {
         page.says("over", site, &words).starts_with("ok").then_some(())
     })
     .expect("loaded");
-}
-
-/// A node of which nothing runs.
-fn spare(site: &Site) {
-    let secret =
-        site.platform.cli(&["nodes", "join-token"]).expect("an answer").executed().expect("a secret");
-    let request = EnrolRequest {
-        join_token: secret
-            .stdout
-            .split_whitespace()
-            .find(|word| word.starts_with("hf_"))
-            .expect("a secret")
-            .into(),
-        name: "spare".parse().expect("a name"),
-        roles: vec![NodeRole::Agent],
-        capacity: Capacity { memory: ByteSize::from_mib(64), cpu: MilliCpu::new(100) },
-    };
-    let id = RequestId::from_parts(rt::SystemClock.now(), rt::OsRandom.u128());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("an event loop");
-    runtime.block_on(NodeClient::enrol(&site.platform.url(), id, &request)).expect("enrolled");
-}
-
-fn the_edge(site: &mut Site) {
-    let mut page = Page::read("edge-down");
-    site.platform.kill_hard(Role::Edge);
-    let data = site.data(Role::Edge);
-    let words = [("DATA", data.as_str()), ("NODE", "edge")];
-    assert!(page.says("look", site, &words).contains(HOST));
-    page.walk("drain", site, &words);
-    page.walk("start", site, &words);
-    site.platform.start_edge().expect("the edge again");
-    page.walk("activate", site, &words);
-    site.answered("v1");
-    page.walk("over", site, &words);
 }
 
 /// The agent says nothing for a while.

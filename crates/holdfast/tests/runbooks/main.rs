@@ -9,9 +9,6 @@ mod disk;
 #[path = "../cluster/ledger.rs"]
 #[allow(dead_code, reason = "the tests of clusters use more of it")]
 mod ledger;
-#[path = "../cluster/net.rs"]
-#[allow(dead_code, reason = "the tests of clusters use more of it")]
-mod net;
 #[path = "../cluster/scene.rs"]
 #[allow(dead_code, reason = "the tests of clusters use more of it")]
 mod scene;
@@ -24,11 +21,13 @@ mod certificates;
 mod configuration;
 mod disks;
 mod hosts;
+mod index;
 mod majority;
 mod members;
 mod page;
 mod restores;
 
+use demo::net;
 use scene::Cluster;
 use std::process::Command;
 

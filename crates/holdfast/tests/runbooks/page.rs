@@ -33,7 +33,7 @@ pub struct Page {
     walked: BTreeSet<String>,
 }
 
-struct Step {
+pub struct Step {
     name: String,
     lines: Vec<Line>,
 }
@@ -110,7 +110,7 @@ impl Drop for Page {
     }
 }
 
-fn steps(text: &str) -> Vec<Step> {
+pub fn steps(text: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut open: Option<Step> = None;
     for line in text.lines().map(str::trim) {
@@ -156,7 +156,7 @@ fn bare(command: &str) -> &str {
 }
 
 /// Puts values in the place of words that stand alone.
-fn filled(text: &str, words: Words<'_>) -> String {
+pub fn filled(text: &str, words: Words<'_>) -> String {
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_' || letter == '-';
     let mut filled = text.to_owned();
     for (word, value) in words {
@@ -201,38 +201,5 @@ fn typed_in(machine: &dyn Machine, script: &str, typed: &[String]) -> Cli {
         code: output.status.code().unwrap_or(-1),
         stdout: text(&output.stdout),
         stderr: text(&output.stderr),
-    }
-}
-
-#[test]
-fn words_are_filled_in_where_they_stand_alone() {
-    let words: Words<'_> = &[("NODE", "two"), ("DATA", "/d"), ("HOST:PORT", "h:1")];
-    assert_eq!(filled("x NODE --data-dir DATA DATA.older", words), "x two --data-dir /d /d.older");
-    assert_eq!(filled("NODES --peer HOST:PORT DATA/log METADATA", words), "NODES --peer h:1 /d/log METADATA");
-}
-
-/// Every page is walked by a test here, and every step of it: [`Page`] sees to the steps.
-#[test]
-fn every_page_is_walked() {
-    let walks = [
-        "audit.rs",
-        "certificates.rs",
-        "members.rs",
-        "majority.rs",
-        "disks.rs",
-        "restores.rs",
-        "hosts.rs",
-        "configuration.rs",
-    ];
-    let folder_here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/runbooks");
-    let code: String = walks.map(|name| fs::read_to_string(folder_here.join(name)).expect("a walk")).concat();
-    for entry in fs::read_dir(folder()).expect("pages").flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let Some(name) = name.strip_suffix(".md").filter(|name| *name != "README") else { continue };
-        assert!(code.contains(&format!("Page::read(\"{name}\")")), "{name} is walked by no test");
-        let text = fs::read_to_string(entry.path()).expect("text");
-        assert!(!steps(&text).is_empty(), "{name} has no command");
-        let index = fs::read_to_string(folder().join("README.md")).expect("an index");
-        assert!(index.contains(&format!("]({name}.md)")), "the index does not lead to {name}");
     }
 }

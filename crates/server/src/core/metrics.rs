@@ -45,6 +45,8 @@ pub(crate) struct Metrics {
     append_failures: AtomicU64,
     /// How often this node became leader.
     pub(crate) leads_begun: AtomicU64,
+    /// How often a planner hung or panicked.
+    pub(crate) reconciler_restarts: AtomicU64,
     endings: [AtomicU64; Outcome::ALL.len()],
     refusals: Mutex<BTreeMap<String, u64>>,
 }

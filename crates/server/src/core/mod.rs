@@ -10,6 +10,7 @@
 //! uncommitted state. When the log returns *unknown*, every command that waits for it, or was decided after it, is
 //! answered *unknown* too. Nothing is retried.
 
+mod alerts;
 mod answer;
 mod event_format;
 mod group_commit;
@@ -20,6 +21,7 @@ pub(crate) mod sequencer;
 mod snapshot;
 mod time;
 mod views;
+mod watchdog;
 
 pub use answer::{Answer, Guard};
 pub use time::Clocks;

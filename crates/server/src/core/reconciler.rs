@@ -2,24 +2,30 @@
 //!
 //! They keep no state of their own. Each pass reads the durable state and the heartbeats, asks a pure planner what is
 //! missing, submits that to the sequencer, and waits for the answers, so nothing is submitted twice. Events wake
-//! them, and a timer does too.
+//! them, and a timer does too. Planners run under a [`Watchdog`].
 
-use super::{Answer, Core, sequencer::Proposal};
+use super::{
+    Answer, Core,
+    alerts::{self, Pending},
+    sequencer::Proposal,
+    watchdog::Watchdog,
+};
 use domain::{
-    Actor, Command, State,
+    Actor, Alert, Command, InstanceCommand, State,
     certificates::{CertificateCommand, is_untidy},
     plan::{self, Observed, Step},
     state::RouteState,
 };
 use futures_util::future::join_all;
-use std::{collections::BTreeMap, time::Duration};
+use rt::Failpoint;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     task::JoinSet,
     time::{Interval, MissedTickBehavior},
 };
 use tokio_util::sync::CancellationToken;
-use types::{ChangeId, EnvId, EventId, Timestamp};
+use types::{ChangeId, EnvId, EventId, Timestamp, limits};
 
 /// Maximum time between two passes of the rollout reconciler.
 const TICK: Duration = Duration::from_millis(500);
@@ -44,14 +50,30 @@ struct LastPass {
     in_progress: bool,
 }
 
+/// The cursor of the rollout reconciler. A planner that hangs or panics does not move it.
+#[derive(Debug, Default)]
+struct Cursor {
+    passes: BTreeMap<EnvId, LastPass>,
+    /// Environments whose planner has failed. Each has a backoff of its own, so that the others go on.
+    failing: BTreeMap<EnvId, Watchdog>,
+}
+
 /// Starts all reconcilers; they end when `shutdown` is cancelled.
 pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &CancellationToken) {
     parts.spawn(rollout(core.clone(), shutdown.clone()));
-    parts.spawn(run_periodically(INTERVAL, core.clone(), shutdown.clone(), plan::liveness));
-    parts.spawn(run_periodically(INTERVAL, core.clone(), shutdown.clone(), |state, _, now| {
+    parts.spawn(liveness(core.clone(), shutdown.clone()));
+    let (reports, links, drains) = (core.clone(), Pending::default(), Pending::default());
+    parts.spawn(run_periodically("alerts", core.clone(), shutdown.clone(), move |state, observed, now| {
+        let down = alerts::links_down(reports.heartbeats(), state, observed, now);
+        let stuck = alerts::stuck_drains(state, observed, now);
+        let seen = (state, observed, now);
+        let steps = [links.alert(seen, Alert::Partition, down), drains.alert(seen, Alert::DrainStuck, stuck)];
+        steps.into_iter().flatten().collect()
+    }));
+    parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), |state, _, now| {
         plan::garbage(state, now)
     }));
-    parts.spawn(run_periodically(INTERVAL, core.clone(), shutdown.clone(), |state, _, now| {
+    parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), |state, _, now| {
         let (command, why) = (Command::Certificate(CertificateCommand::Tidy), "time has passed".to_owned());
         is_untidy(state, now).then_some(Step { command, cause: state.head, why }).into_iter().collect()
     }));
@@ -59,7 +81,7 @@ pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &Cancell
     let staging = move |state: &State, _: &Observed, now| {
         observed.heartbeats().clients().with_recent(now, |fleet| plan::staging(state, fleet, now))
     };
-    parts.spawn(run_periodically(INTERVAL, core.clone(), shutdown.clone(), staging));
+    parts.spawn(run_periodically("staged releases", core.clone(), shutdown.clone(), staging));
     parts.spawn(publish_scheduled(core.clone(), shutdown.clone()));
 }
 
@@ -67,21 +89,23 @@ pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &Cancell
 async fn rollout(core: Core, shutdown: CancellationToken) {
     let mut reshaped = core.relevant_changes();
     let mut heartbeats = core.heartbeats().changed();
-    let mut last_passes: BTreeMap<EnvId, LastPass> = BTreeMap::new();
+    let mut cursor = Cursor::default();
     let mut tick = timer(TICK);
     let (mut has_heartbeats, mut before) = (true, core.state());
     while wait_for_leadership(&core, &shutdown).await {
         let state = core.state();
         if state.is_set_back_from(&before) {
             // Their wake times were computed from a clock that was ahead.
-            last_passes.clear();
+            cursor.passes.clear();
         }
         // Configuration writes do not concern this reconciler.
         let is_moved = !state.envs.ptr_eq(&before.envs) || !state.nodes.ptr_eq(&before.nodes);
-        if (has_heartbeats || is_moved)
-            && !reconcile(&core, &shutdown, &state, &mut last_passes, has_heartbeats).await
-        {
-            return;
+        if has_heartbeats || is_moved {
+            // An answer may only come after the writer has stopped; nothing is lost then.
+            let pass = reconcile(&core, &state, &mut cursor, has_heartbeats);
+            if shutdown.run_until_cancelled(pass).await.is_none() {
+                return;
+            }
         }
         before = state;
         has_heartbeats = tokio::select! {
@@ -94,18 +118,16 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
     }
 }
 
-/// Plans every due environment and submits the missing steps. Returns false on shutdown.
-async fn reconcile(
-    core: &Core,
-    shutdown: &CancellationToken,
-    state: &State,
-    looked: &mut BTreeMap<EnvId, LastPass>,
-    news: bool,
-) -> bool {
+/// Plans every due environment and submits the missing steps.
+async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, news: bool) {
+    let Cursor { passes: looked, failing } = cursor;
     let (observed, now) = core.observed();
+    let observed = Arc::new(observed);
+    failing.retain(|id, _| state.envs.contains_key(id));
     let nodes = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
     // Drops deleted environments.
     looked.retain(|id, _| state.envs.contains_key(id));
+    let mut round = plan::Round::default();
     for (id, env) in &state.envs {
         let due = looked.get(id).is_none_or(|last| {
             last.at < env.changed
@@ -113,18 +135,69 @@ async fn reconcile(
                 || last.wake.is_some_and(|wake| wake <= now)
                 || (news && last.in_progress)
         });
-        if due {
-            let steps = plan::rollout(state, *id, &observed, now);
-            let restless = !steps.is_empty() || is_in_progress(state, *id);
-            let wake = plan::next_wake(state, *id, &observed, now);
-            looked.insert(*id, LastPass { at: env.changed, nodes, wake, in_progress: restless });
-            // The answer may only come after the writer has stopped; nothing is lost then.
-            if shutdown.run_until_cancelled(propose(core, steps)).await.is_none() {
-                return false;
-            }
+        if !due && !failing.contains_key(id) {
+            continue;
+        }
+        let mut watchdog = failing.remove(id).unwrap_or_default();
+        let (id, seen, heard) = (*id, Arc::clone(state), Arc::clone(&observed));
+        // A planner that fails takes the round with it, and the next environment begins a new one.
+        let mut lent = std::mem::take(&mut round);
+        let planner = move || (plan_environment(&mut lent, &seen, id, &heard, now), lent);
+        let planned = watchdog.run(core, || state.env_label(id), planner).await;
+        if !watchdog.is_idle() {
+            failing.insert(id, watchdog);
+        }
+        if let Some(((steps, wake, in_progress), returned)) = planned {
+            round = returned;
+            looked.insert(id, LastPass { at: env.changed, nodes, wake, in_progress });
+            propose(core, steps).await;
+        } else if core.now() >= now.plus(limits::PLANNER_HANG) {
+            // The heartbeats of this pass are too old for the other environments.
+            return;
         }
     }
-    true
+}
+
+/// The missing steps of an environment, when to look again, and whether heartbeats matter until then.
+fn plan_environment(
+    round: &mut plan::Round,
+    state: &State,
+    id: EnvId,
+    observed: &Observed,
+    now: Timestamp,
+) -> (Vec<Step>, Option<Timestamp>, bool) {
+    let steps = round.rollout(state, id, observed, now);
+    if steps.iter().any(|step| matches!(step.command, Command::Instance(InstanceCommand::Allocate { .. }))) {
+        Failpoint::PlacementPlanned.reached();
+    }
+    let in_progress = !steps.is_empty() || is_in_progress(state, id);
+    (steps, round.next_wake(state, id, observed, now), in_progress)
+}
+
+/// Records which nodes are offline, as soon as their leases end, and raises and clears alerts.
+async fn liveness(core: Core, shutdown: CancellationToken) {
+    let (mut watchdog, mut term) = (Watchdog::default(), None);
+    while wait_for_leadership(&core, &shutdown).await {
+        let authority = *core.authority().borrow();
+        // The writer may not have forgotten the leases of an earlier term yet.
+        if std::mem::replace(&mut term, authority) != authority {
+            core.heartbeats().resume(core.heartbeat_time());
+        }
+        let (state, (observed, now)) = (core.state(), core.observed());
+        let planner = move || {
+            let steps = [plan::alerts(&state, &observed, now), plan::liveness(&state, &observed, now)];
+            (steps.concat(), plan::next_expiry(&state, &observed, now))
+        };
+        let pass = async {
+            let (steps, next) =
+                watchdog.run(&core, || "leases".to_owned(), planner).await.unwrap_or_default();
+            propose(&core, steps).await;
+            tokio::time::sleep(next.map_or(INTERVAL, |at| INTERVAL.min(at.since(core.now()).into()))).await;
+        };
+        if shutdown.run_until_cancelled(pass).await.is_none() {
+            return;
+        }
+    }
 }
 
 /// Waits until this node leads and knows the time. Returns false on shutdown. A follower has no heartbeats to plan
@@ -188,20 +261,23 @@ fn is_in_progress(state: &State, id: EnvId) -> bool {
 /// Publishes scheduled changes when they are due. Sleeps until then, and wakes when an event may have changed the
 /// schedule.
 async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
-    let mut reshaped = core.relevant_changes();
+    let (mut reshaped, mut watchdog) = (core.relevant_changes(), Watchdog::default());
     while wait_for_leadership(&core, &shutdown).await {
         reshaped.mark_unchanged();
         let (state, now) = (core.state(), core.now());
-        let steps = plan::publishing(&state, now);
+        let seen = Arc::clone(&state);
+        let planning =
+            watchdog.run(&core, || "scheduled changes".to_owned(), move || plan::publishing(&seen, now));
+        let Some(steps) = shutdown.run_until_cancelled(planning).await else { return };
         // A due change that waits for a staged release is woken by the event that ends the release.
         let rest = match state.config.due.range((now, ChangeId::from_u128(u128::MAX))..).next() {
-            _ if !steps.is_empty() => Some(RETRY),
+            _ if steps.as_ref().is_none_or(|steps| !steps.is_empty()) => Some(RETRY),
             Some((at, _)) => Some(MAX_SLEEP.min(at.since(now).into())),
             None => None,
         };
         // Dropped before a sleep that may last for days.
         drop(state);
-        if shutdown.run_until_cancelled(propose(&core, steps)).await.is_none() {
+        if shutdown.run_until_cancelled(propose(&core, steps.unwrap_or_default())).await.is_none() {
             return;
         }
         let rested = async {
@@ -220,18 +296,21 @@ async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
 
 /// Plans and submits steps at intervals while this node leads.
 async fn run_periodically(
-    tick: Duration,
+    name: &'static str,
     core: Core,
     shutdown: CancellationToken,
-    look: impl Fn(&State, &Observed, Timestamp) -> Vec<Step>,
+    look: impl Fn(&State, &Observed, Timestamp) -> Vec<Step> + Send + Sync + 'static,
 ) {
-    let mut tick = timer(tick);
+    let (mut tick, mut watchdog, look) = (timer(INTERVAL), Watchdog::default(), Arc::new(look));
     while shutdown.run_until_cancelled(tick.tick()).await.is_some()
         && wait_for_leadership(&core, &shutdown).await
     {
-        let (observed, now) = core.observed();
-        let steps = look(&core.state(), &observed, now);
-        if shutdown.run_until_cancelled(propose(&core, steps)).await.is_none() {
+        let ((observed, now), state, look) = (core.observed(), core.state(), Arc::clone(&look));
+        let pass = async {
+            let steps = watchdog.run(&core, || name.to_owned(), move || look(&state, &observed, now)).await;
+            propose(&core, steps.unwrap_or_default()).await;
+        };
+        if shutdown.run_until_cancelled(pass).await.is_none() {
             return;
         }
     }
@@ -267,9 +346,8 @@ mod tests {
         config::{ChangeStep, ConfigCommand, Edit, Inherits, Put, Value},
     };
     use rt::{Clock, OsRandom, SimClock};
-    use std::sync::Arc;
     use tokio::sync::Notify;
-    use types::{DurationMs, Name, ValueKind, limits};
+    use types::{DurationMs, Name, ValueKind};
 
     fn name(text: &str) -> Name {
         text.parse().expect("a name")
@@ -290,7 +368,7 @@ mod tests {
                 why: String::new(),
             }]
         };
-        let running = tokio::spawn(run_periodically(Duration::from_millis(1), core, shutdown.clone(), plan));
+        let running = tokio::spawn(run_periodically("tests", core, shutdown.clone(), plan));
         submissions.notified().await;
         shutdown.cancel();
         let ended = tokio::time::timeout(Duration::from_secs(10), running).await;

@@ -8,7 +8,7 @@ use std::io;
 use types::{EventId, limits};
 
 /// Incremented whenever the shape of [`State`] changes. A new format of events usually comes with new state.
-const VERSION: u8 = 13 + limits::EVENT_FORMAT as u8;
+const VERSION: u8 = 14 + limits::EVENT_FORMAT as u8;
 
 /// Writes a state.
 ///

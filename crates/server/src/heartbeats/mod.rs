@@ -48,6 +48,8 @@ struct Known {
     adopting: BTreeSet<(NodeId, NodeRole)>,
     /// Disk usage of images by node.
     images: BTreeMap<NodeId, Arc<StoredImages>>,
+    /// The state of tunnels by node.
+    tunnels: BTreeMap<NodeId, api::OverlayReport>,
     /// Wall-clock and monotonic time of the last check for clock jumps.
     last_clock: Option<(Timestamp, Timestamp)>,
 }
@@ -171,6 +173,7 @@ impl Heartbeats {
             foreign: BTreeMap::new(),
             adopting: BTreeSet::new(),
             images: BTreeMap::new(),
+            tunnels: BTreeMap::new(),
             last_clock: None,
         });
         Self { known, changed: tokio::sync::watch::Sender::new(0), clients: ConfigClients::new(now) }
@@ -181,17 +184,24 @@ impl Heartbeats {
     pub fn reset(&self, now: Timestamp) {
         let mut known = self.known.lock();
         (known.observed.since, known.observed.nodes, known.last_clock) = (now, BTreeMap::new(), None);
+        known.observed.resumed = now;
         known.images.clear();
+        known.tunnels.clear();
         drop(known);
         self.clients.reset(now);
         self.changed.send_modify(|count| *count += 1);
     }
 
-    /// Keeps the ages of all heartbeats when the clock was set.
+    /// Keeps the ages of all heartbeats when the clock was set, and extends all leases when this server was paused.
     pub fn keep_ages(&self, now: Timestamp, steady: Timestamp) {
         let mut known = self.known.lock();
-        let jump =
-            known.last_clock.replace((now, steady)).and_then(|was| ClockJump::between(was, (now, steady)));
+        let was = known.last_clock.replace((now, steady));
+        let jump = was.and_then(|was| ClockJump::between(was, (now, steady)));
+        if was.is_some_and(|(_, before)| steady.since(before) > limits::LEASE_STALL) {
+            known.observed.resumed = now;
+        } else if let Some(jump) = jump {
+            jump.shift(&mut known.observed.resumed);
+        }
         let Some(jump) = jump else { return };
         jump.shift(&mut known.observed.since);
         let roles =
@@ -205,6 +215,16 @@ impl Heartbeats {
     pub fn set_ports(&self, listens: BTreeSet<u16>, route_ports: PortRange) {
         let observed = &mut self.known.lock().observed;
         (observed.listens, observed.route_ports) = (listens, route_ports);
+    }
+
+    /// Sets the length of leases.
+    pub fn set_lease(&self, lease: DurationMs) {
+        self.known.lock().observed.node_lease = Some(lease);
+    }
+
+    /// Gives every node a whole lease from now on.
+    pub fn resume(&self, now: Timestamp) {
+        self.known.lock().observed.resumed = now;
     }
 
     /// Notes that this server orders no certificates.
@@ -279,6 +299,16 @@ impl Heartbeats {
         self.known.lock().images.clone()
     }
 
+    /// Records the state of a node's tunnel.
+    pub fn record_tunnel(&self, node: NodeId, report: api::OverlayReport) {
+        self.known.lock().tunnels.insert(node, report);
+    }
+
+    /// The state of a node's tunnel, as it was reported last.
+    pub fn tunnel(&self, node: NodeId) -> Option<api::OverlayReport> {
+        self.known.lock().tunnels.get(&node).cloned()
+    }
+
     /// Whether a role of a node has reported its plan since this process started.
     pub fn has_reported(&self, node: NodeId, role: NodeRole) -> bool {
         self.known.lock().reported.contains(&(node, role))
@@ -333,6 +363,7 @@ fn limit_ports(ports: &Listening) -> Listening {
     let limited = |http: &HttpListeners| HttpListeners {
         plain_error: cut(&http.plain_error),
         certificate_error: cut(&http.certificate_error),
+        public: http.public.iter().copied().take(limits::EDGE_ADDRESSES).collect(),
         ..*http
     };
     Listening {

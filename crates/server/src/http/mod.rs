@@ -101,6 +101,8 @@ pub struct Options {
     pub audit: Audit,
     /// The fingerprint of the certificate, if it serves over TLS.
     pub pin: Option<Fingerprint>,
+    /// The configured ranges for prefixes of nodes.
+    pub ranges: types::network::Ranges,
     /// Login providers, already checked.
     pub providers: Option<providers::Settings>,
     /// The sender of webhooks.
@@ -128,6 +130,7 @@ impl Default for Options {
             requests_burst: limits::REQUESTS_BURST,
             audit: Audit::default(),
             pin: None,
+            ranges: Default::default(),
             providers: None,
             webhooks: Webhooks::new(webhooks::Settings::default(), Policy::default()),
             acme: Acme::default(),
@@ -146,6 +149,7 @@ pub struct Shared {
     pub(crate) log_relay: LogRelay,
     pub(crate) confirmations: confirmation::Confirmations,
     pub(crate) pin: Option<Fingerprint>,
+    pub(crate) ranges: types::network::Ranges,
     pub(crate) sessions: Sessions,
     pub(crate) logins: layers::rate_limit::Logins,
     pub(crate) providers: Providers,
@@ -160,6 +164,7 @@ pub struct Shared {
     pub(crate) acme: Acme,
     pub(crate) streams: streams::Slots,
     pub(crate) node_streams: streams::Slots,
+    pub(crate) overlay_polls: streams::Slots,
     pub(crate) watches: streams::Slots,
     pub(crate) change_feed: ChangeFeed,
 }
@@ -192,6 +197,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         change_feed: ChangeFeed::new(core.clone()),
         core,
         pin: options.pin,
+        ranges: options.ranges,
         cluster: options.cluster,
         images: options.images.unwrap_or_else(|| image_resolver::ask(options.registries.clone())),
         registries: options.registries,
@@ -215,6 +221,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         acme: options.acme,
         streams: streams::Slots::new(options.streams),
         node_streams: streams::Slots::new(options.node_streams),
+        overlay_polls: streams::Slots::new(limits::OVERLAY_POLLS),
         watches: streams::Slots::new(options.watches),
     })
 }

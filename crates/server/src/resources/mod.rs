@@ -9,6 +9,7 @@ mod channels;
 mod cluster;
 mod config;
 mod deploys;
+mod dns;
 mod environments;
 mod events;
 mod images;
@@ -58,6 +59,8 @@ handlers! {
     SECRETS_ROLLBACK: write(secrets::rollback),
     SECRETS_REVEAL: write(secrets::reveal),
     ROUTES: read(routes::list),
+    DNS: read(dns::show),
+    DNS_CHECK: read(dns::check),
     CERTIFICATES: read(certificates::list),
     CERTIFICATE_UPLOAD: write(certificates::upload),
     CERTIFICATE_RENEW: write(certificates::renew),
@@ -67,14 +70,18 @@ handlers! {
     NODES: read(nodes::list),
     IMAGES: read(images::list),
     NODE_DRAIN: write(nodes::drain),
+    NODE_SETTINGS: write(nodes::configure),
     NODE_ACTIVATE: write(nodes::activate),
+    NODE_ROTATE_KEY: write(nodes::overlay::rotate_key),
     NODE_DISABLE: guarded(nodes::remove::disable),
+    NODE_CONFIRM_LOST: guarded(nodes::confirm_lost::confirm),
     NODE_REMOVE: guarded(nodes::remove::remove),
     TOKENS: read(tokens::list),
     TOKEN_CREATE: write(tokens::create),
     TOKEN_REVOKE: write(tokens::revoke),
     JOIN_TOKENS: write(nodes::create_join_token),
     ENROL: custom(nodes::enrol),
+    NODE_STATUS: read(nodes::own),
     AGENT_STREAM: custom(nodes::plans::agent),
     EDGE_STREAM: custom(nodes::plans::edge),
     MASTER_KEY_ROTATE: custom(secrets::rotate_key),
@@ -83,6 +90,8 @@ handlers! {
     NODE_SECRETS: custom(secrets::of_node),
     NODE_CONFIG: custom(config::watch::of_node),
     NODE_CONFIG_HEARD: custom(config::rollouts::report_of_node),
+    NODE_OVERLAY: custom(nodes::overlay::poll),
+    NODE_OVERLAY_REPORT: custom(nodes::overlay::report),
     LEASE: custom(nodes::reports::lease),
     REPORT: custom(nodes::reports::report),
     ASK: custom(logs::answer),

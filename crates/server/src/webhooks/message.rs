@@ -4,7 +4,7 @@ use super::{Key, channel_context};
 use crate::{config::to_api::by_whom, core::Core};
 use api::{ChannelMessage, WebhookMessage, routes};
 use domain::{
-    BackupNote, Envelope, Event, State, author_of,
+    BackupNote, Envelope, Event, SchedulerEvent, State, author_of,
     certificates::{Age, CertificateEvent},
     config::{ConfigEvent, Stage, Who},
     state::Webhook,
@@ -162,6 +162,9 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
         Event::NodeHealthChanged { node, .. } => {
             let name = state.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.to_string());
             ("node.offline", format!("Node {name} is offline: it does not renew its lease"))
+        }
+        Event::Scheduler(SchedulerEvent::AlertRaised { alert, text }) => {
+            (alert.name(), format!("Cluster {}: {text}", state.cluster))
         }
         Event::Certificate(CertificateEvent::Aged { serves: Some(host), not_after, age, .. }) => {
             let ends = if *age == Age::Expired { "has expired" } else { "expires" };

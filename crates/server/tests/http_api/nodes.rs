@@ -244,10 +244,13 @@ async fn a_nodes_long_poll_ends_with_its_credential() {
     let ask = JoinTokenRequest { expires_in: DurationMs::from_secs(600) };
     let join = world.owner().write(routes::JOIN_TOKENS, &[], world.id(), &ask).await.expect("made").result;
     let request = EnrolRequest {
+        host_networks: None,
         join_token: join.secret.expect("a secret"),
         name: name("three"),
         roles: vec![NodeRole::Agent],
         capacity: capacity(),
+        labels: Default::default(),
+        credential: None,
     };
     let enrolled = NodeClient::enrol(&world.url(), world.id(), &request).await.expect("enrolled");
     let held = plan_of(&world.node(&enrolled.credential), Generation::ZERO).await.generation;
@@ -275,10 +278,13 @@ async fn a_machine_becomes_a_node_once_for_each_join_token() {
         .secret
         .expect("a secret");
     let request = |called: &str| EnrolRequest {
+        host_networks: None,
         join_token: join.clone(),
         name: name(called),
         roles: vec![NodeRole::Agent],
         capacity: capacity(),
+        labels: Default::default(),
+        credential: None,
     };
     let id = world.id();
     let enrolled = NodeClient::enrol(&world.url(), id, &request("three")).await.expect("enrolled");
@@ -314,10 +320,13 @@ async fn the_join_secret_of_a_member_makes_no_node_and_opens_nothing() {
         world.core.submit(Command::Cluster(ClusterCommand::CreateJoin { token }), Actor::System, None).await;
     assert!(matches!(made, Answer::Executed { .. }), "{made:?}");
     let request = EnrolRequest {
+        host_networks: None,
         join_token: "hf_member".into(),
         name: name("new"),
         roles: vec![NodeRole::Agent],
         capacity: capacity(),
+        labels: Default::default(),
+        credential: None,
     };
     let refused = NodeClient::enrol(&world.url(), world.id(), &request).await.expect_err("for members only");
     assert_eq!(refused.code(), Some(Code::Unauthenticated));

@@ -128,6 +128,7 @@ impl Sender {
             egress: Policy::new(allow),
             registries: egress::Policy::default().into(),
             route_ports: Default::default(),
+            ranges: Default::default(),
         };
         let server = unlocked(config).await;
         let secret = server.first_owner().expect("kept until it is taken").reveal().to_owned();

@@ -13,6 +13,8 @@ pub const SHM: ByteSize = ByteSize::from_mib(64);
 pub const OPEN_FILES: (u64, u64) = (1024, 524_288);
 /// The highest such limit in a manifest: `fs.nr_open` of Linux.
 pub const OPEN_FILES_MAX: u64 = 1_048_576;
+/// Networks that a joining host reports, to be checked against the ranges of the cluster.
+pub const HOST_NETWORKS: usize = 512;
 /// Environments that one environment can grant access to.
 pub const ALLOWED_ENVS: usize = 64;
 /// How long new instances must stay healthy before a deploy relies on them, unless the manifest says otherwise.
@@ -75,7 +77,7 @@ pub const MASTER_KEY_ASKED: DurationMs = DurationMs::from_secs(5);
 pub const LEASE_RENEW: DurationMs = DurationMs::from_secs(2);
 /// A node not heard of for this long is suspected.
 pub const LEASE_SUSPECT: DurationMs = DurationMs::from_secs(10);
-/// A node not heard of for this long is offline, and its stateless instances are placed elsewhere.
+/// A role that is silent for this long is reported as down. See [`super::NODE_LEASE`] for when a node is offline.
 pub const LEASE_OFFLINE: DurationMs = DurationMs::from_secs(30);
 /// How long a node waits for the answer to a lease; then it asks another server.
 pub const LEASE_ANSWER: DurationMs = DurationMs::from_secs(5);

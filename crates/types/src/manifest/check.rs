@@ -218,6 +218,10 @@ impl Process {
         if let Some(health) = &self.health {
             health.check(&at("health"), &names)?;
         }
+        self.placement.check(&at("placement"))?;
+        if self.unique && self.replicas > 1 {
+            return unsound(at("replicas"), "wants 0 or 1, because the process is unique");
+        }
         if self.stop_grace.as_ms() > 3_600_000 {
             return unsound(at("stop_grace"), "wants at most 1h");
         }

@@ -1,12 +1,13 @@
 //! `holdfast doctor`: checks this machine and the server. Each problem names one command to continue with. It changes
 //! nothing.
 
+mod edges;
 mod machine;
 mod server;
 
 use crate::{context::Context, output};
 use serde::Serialize;
-use std::path::Path;
+use std::{net::SocketAddr, path::Path};
 
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -50,9 +51,9 @@ impl Finding {
 }
 
 /// Runs and prints all checks. Exits with 1 if one needs attention, which is the answer and not a failure.
-pub async fn run(context: &Context, data_dir: &Path) {
+pub async fn run(context: &Context, data_dir: &Path, resolver: Option<SocketAddr>) {
     let mut findings = machine::check(data_dir);
-    findings.extend(server::check(context).await);
+    findings.extend(server::check(context, resolver).await);
     let is_ok = !findings.iter().any(|finding| finding.verdict == Verdict::Attention);
     context.form.print(&serde_json::json!({ "ok": is_ok, "findings": findings }), || {
         output::raw(text(&findings).as_bytes())

@@ -1,6 +1,6 @@
 //! Checks of the server, and of the cluster as it sees it.
 
-use super::Finding;
+use super::{Finding, edges};
 use crate::{
     context::Context,
     output::{ago, span},
@@ -10,7 +10,7 @@ use api::{
     ViewRow, Whoami, routes,
 };
 use rt::Clock as _;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::SocketAddr};
 use types::{DurationMs, Timestamp, limits};
 
 /// The maximum clock difference: leases are measured in seconds.
@@ -23,7 +23,7 @@ const TOKEN_ENDS: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 const BACKUP_OLD: DurationMs = DurationMs::from_secs(2 * 24 * 3600);
 const STATUS: &str = "holdfast cluster status";
 
-pub(super) async fn check(context: &Context) -> Vec<Finding> {
+pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Vec<Finding> {
     let (client, server) = (&context.client, context.client.server());
     let began = rt::SystemClock.now();
     let version = match client.read(routes::VERSION, &[]).await {
@@ -54,7 +54,7 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
     let cluster = client.read(routes::CLUSTER, &[]).await;
     findings.extend(permitted("members", cluster, |status| members(&status)));
     let rows = client.rows(routes::NODES, &[]).await;
-    findings.extend(permitted("nodes", rows, |rows| nodes(&rows, now)));
+    findings.extend(permitted("nodes", rows, |rows| [nodes(&rows, now), links(&rows)].concat()));
     findings.extend(permitted("views", client.rows(routes::VIEWS, &[]).await, |rows| views(&rows)));
     match client.rows(routes::ROUTES, &[&context.org]).await {
         // The org does not exist yet.
@@ -63,6 +63,7 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
     }
     let rows = client.rows(routes::CERTIFICATES, &[&context.org]).await;
     findings.extend(permitted("certificates", rows, |rows| certificates(&rows, now)));
+    findings.extend(edges::check(context, resolver).await);
     findings
 }
 
@@ -193,6 +194,25 @@ fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {
         findings.push(Finding::ok("nodes", format!("{}, all online", rows.len())));
     }
     findings
+}
+
+/// The overlay. What a node that is offline has reported is outdated.
+fn links(rows: &[NodeRow]) -> Vec<Finding> {
+    let online = rows.iter().filter(|row| !row.is_offline());
+    let failed = online.clone().filter_map(|row| {
+        let what = format!("{} has no overlay: {}", row.name, row.overlay_error.as_ref()?);
+        Some(Finding::attention("overlay", what, "holdfast nodes list"))
+    });
+    let all: Vec<_> = online.flat_map(|row| row.links.iter().map(move |link| (&row.name, link))).collect();
+    let down = all.iter().filter_map(|(from, link)| {
+        let what = format!("{from} to {}: {}", link.peer, link.error.as_ref()?);
+        Some(Finding::attention("overlay", what, "holdfast nodes list"))
+    });
+    let findings: Vec<Finding> = failed.chain(down).collect();
+    match findings.is_empty() && !all.is_empty() {
+        true => vec![Finding::ok("overlay", format!("{} links between hosts, all up", all.len()))],
+        false => findings,
+    }
 }
 
 /// The routes of one org.

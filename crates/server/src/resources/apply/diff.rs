@@ -8,7 +8,7 @@ use domain::{
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
     Name,
-    manifest::{Health, HealthKind, HttpOptions, Manifest, Process, Route, RouteMode},
+    manifest::{Health, HealthKind, HttpOptions, Manifest, Placement, Process, Route, RouteMode},
     plan::{PinnedImage, RouteMatch},
 };
 
@@ -115,6 +115,9 @@ fn flat(manifest: &Manifest, image: &PinnedImage, scale: &BTreeMap<Name, u32>) -
     put("deploy.attempts".into(), deploy.attempts.to_string());
     put("deploy.stable".into(), deploy.stable.to_string());
     put("deploy.strategy".into(), word(&deploy.strategy));
+    if !network.ipv4 {
+        put("network.ipv4".into(), "false".into());
+    }
     for env in &network.allow_from {
         put(format!("network.allow_from.{env}"), "may connect".into());
     }
@@ -157,6 +160,42 @@ fn flat_process(at: &str, process: &Process, replicas: u32, put: &mut impl FnMut
         put(format!("{at}.open_files"), count.to_string());
     }
     put(format!("{at}.pids_limit"), pids_limit.to_string());
+    flat_placement(&format!("{at}.placement"), &process.placement, put);
+    if process.unique {
+        put(format!("{at}.unique"), true.to_string());
+    }
+}
+
+fn flat_placement(at: &str, placement: &Placement, put: &mut impl FnMut(String, String)) {
+    let Placement { require, prefer, one_per_host, spare_host } = placement;
+    for (key, labels) in [("require", require), ("prefer", prefer)] {
+        labels.iter().for_each(|(name, value)| put(format!("{at}.{key}.{name}"), value.to_string()));
+    }
+    for (key, is_set) in [("one_per_host", one_per_host), ("spare_host", spare_host)] {
+        if *is_set {
+            put(format!("{at}.{key}"), is_set.to_string());
+        }
+    }
+}
+
+/// Rules that too few of the present nodes satisfy.
+fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manifest) -> Vec<String> {
+    let counts = state.replicas(env, manifest);
+    let warning = |(name, process): (&Name, &Process)| {
+        let (rules, wanted) = (&process.placement, counts[name] as usize);
+        let nodes = state.nodes.values().filter(|node| node.takes_instances() && rules.allows(&node.labels));
+        match nodes.count() {
+            0 if !rules.require.is_empty() => Some(format!(
+                "{name} requires {}, which no active node has: the deploy waits for one (holdfast nodes label)",
+                types::labels_text(&rules.require)
+            )),
+            hosts if rules.one_per_host && hosts < wanted => Some(format!(
+                "{name} needs {wanted} hosts (one_per_host) and has {hosts}: the deploy waits for more"
+            )),
+            _ => None,
+        }
+    };
+    manifest.processes.iter().filter_map(warning).collect()
 }
 
 fn flat_health(at: &str, health: &Health, put: &mut impl FnMut(String, String)) {
@@ -224,7 +263,7 @@ pub(crate) fn warnings(
     manifest: &Manifest,
     image: &PinnedImage,
 ) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = placement_warnings(state, env, manifest);
     if !state.nodes.values().any(|node| node.takes_instances()) {
         warnings.push("no node takes instances now: the deploy waits for one".to_owned());
     }

@@ -126,5 +126,13 @@ pub(crate) fn explanation(snapshot: &Snapshot, env: &EnvironmentRef) -> Explanat
         why: line.why,
         since_event: Some(line.since),
     };
-    Explanation { summary, lines: lines.into_iter().map(line).collect() }
+    let row = |plan::Candidate { process, node, instances, why }| api::PlacementRow {
+        process,
+        node,
+        instances,
+        why,
+    };
+    let candidates = plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
+    let placement = candidates.into_iter().map(row).collect();
+    Explanation { summary, lines: lines.into_iter().map(line).collect(), placement }
 }

@@ -4,6 +4,7 @@ mod certificates;
 mod cluster;
 mod configuration;
 mod nodes;
+mod overlay;
 
 use crate::core::metrics::Outcome;
 use crate::http::{ApiError, Http, Shared, refused};
@@ -37,6 +38,7 @@ fn write(http: &Shared, is_closed: bool) -> String {
     cluster::disk(http, &mut page);
     view_figures(http, &mut page);
     nodes::figures(http, &mut page);
+    overlay::figures(http, &mut page);
     config_figures(http, &mut page);
     backup_figures(http, &mut page);
     configuration::figures(http, &mut page);

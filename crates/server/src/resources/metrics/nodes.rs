@@ -2,16 +2,19 @@
 
 use super::Page;
 use crate::http::Shared;
-use domain::NodeHealth;
+use domain::{Alert, NodeHealth, state::NodeState};
 use serde::Serialize;
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, sync::atomic::Ordering};
 use types::{NodeId, limits, plan::NodeRole};
 
 pub(crate) fn figures(http: &Shared, page: &mut Page) {
     // Only the leader gets heartbeats.
     if http.core.leads() {
         leases(http, page);
+        scheduler(http, page);
     }
+    let restarts = http.core.metrics().reconciler_restarts.load(Ordering::Relaxed);
+    page.counter("reconciler_restarts_total", "Planners that hung or panicked.", restarts);
     states(http, page);
     page.gauge("agents_attended", "Agents with an open stream.", http.log_relay.attended());
 }
@@ -45,6 +48,24 @@ fn leases(http: &Shared, page: &mut Page) {
     page.gauge("nodes_apart", "Nodes that hold a plan which this log never made.", apart);
     let short = observed.nodes.values().filter_map(|seen| seen.agent.as_ref()?.pressure).count();
     page.gauge("nodes_short", "Nodes that take no new instances for want of something.", short);
+    let drains = state.nodes.keys().filter_map(|id| domain::plan::drain(&state, *id, &observed, now));
+    let stuck = drains.filter(|drain| !drain.stuck.is_empty()).count();
+    page.gauge("drains_stuck", "Draining nodes with an instance that cannot move.", stuck);
+}
+
+fn scheduler(http: &Shared, page: &mut Page) {
+    use Alert::{DrainStuck, EdgeDown, MoveLimit, Partition, Restarted, Suspicion};
+    let state = http.core.state();
+    let scheduler = &state.scheduler;
+    let raised = [Suspicion, MoveLimit, Restarted, EdgeDown, Partition, DrainStuck]
+        .map(|alert| (alert.name(), u8::from(scheduler.alerts.contains_key(&alert))));
+    page.by(("alert_raised", "gauge", "Whether a built-in alert is raised."), "condition", raised);
+    let help = "Instances that were moved off offline nodes in the last hour.";
+    page.gauge("recent_moves", help, scheduler.moves(http.core.now()));
+    let down = state.nodes.iter().filter(|(id, node)| {
+        node.health == NodeHealth::Offline && node.state != NodeState::Disabled && !scheduler.is_lost(**id)
+    });
+    page.gauge("nodes_down", "Offline nodes that are neither disabled nor confirmed as lost.", down.count());
 }
 
 fn states(http: &Shared, page: &mut Page) {

@@ -58,7 +58,7 @@ fn rows(
     let row = |((node, role), stray): (&(NodeId, NodeRole), &ForeignPlan)| {
         let found = state.nodes.get(node)?;
         let generation = match role {
-            NodeRole::Agent => found.generation,
+            NodeRole::Agent => state.plan_generation(*node)?,
             NodeRole::Edge => state.edge_generation,
         };
         let mut row = ApartRow {

@@ -1,6 +1,8 @@
 //! Nodes: list, drain, activate, and how a machine becomes one.
 
+pub(crate) mod confirm_lost;
 pub(crate) mod foreign_nodes;
+pub(crate) mod overlay;
 pub(crate) mod plans;
 pub(crate) mod remove;
 pub(crate) mod reports;
@@ -11,7 +13,7 @@ use crate::http::{
     Write, missing, refused,
 };
 use crate::secret::Secret;
-use api::{Code, EnrolRequest, Enrolled, JoinTokenRequest, NodeRow, Outcome, Page, Problem};
+use api::{Code, EnrolRequest, Enrolled, JoinTokenRequest, NodeRow, NodeSettings, Outcome, Page, Problem};
 use axum::extract::State;
 use domain::{
     Actor, Command, NewToken, NodeCommand, NodeHealth, Role, State as Decided,
@@ -34,15 +36,46 @@ impl FromPath for NodeId {
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
     let (observed, now) = read.http.core.observed();
     let nodes = read.state.nodes.iter();
-    Ok(read.page(nodes.map(|(id, node)| (node.name.to_string(), row(*id, node, &observed, now)))))
+    let rows = nodes.map(|(id, node)| with_loss(&read.state, row(&read.state, *id, node, &observed, now)));
+    let rows = rows.map(|row| overlay::with_links(&read.http.core, &read.state, row));
+    let mut page = read.page(rows.map(|row| (row.name.to_string(), row)));
+    for row in &mut page.rows {
+        let drain = domain::plan::drain(&read.state, row.id, &observed, now);
+        row.drain = drain.map(|drain| api::DrainStatus {
+            left: drain.left,
+            parallel: read.state.nodes[&row.id].drain_parallel,
+            // Only the leader has the leases that tell.
+            stuck: if read.http.core.leads() { drain.stuck } else { Vec::new() },
+        });
+    }
+    Ok(page)
+}
+
+/// `GET /v1/node/status`
+pub(crate) async fn own(read: Read, (): ()) -> Result<NodeRow> {
+    let (id, (observed, now)) = (read.caller.node()?, read.http.core.observed());
+    let node = read.state.nodes.get(&id).ok_or_else(|| missing(format_args!("node {id}")))?;
+    let row = with_loss(&read.state, row(&read.state, id, node, &observed, now));
+    Ok(overlay::with_links(&read.http.core, &read.state, row))
+}
+
+/// Adds what the scheduler does about an offline node. It is from the log, so that every server knows it.
+fn with_loss(state: &Decided, mut row: NodeRow) -> NodeRow {
+    if state.scheduler.is_lost(row.id) {
+        row.state = "lost".to_owned();
+    } else if row.state == "offline" {
+        let raised = |alert| state.scheduler.alerts.get(&alert).map(|raised| raised.text.clone());
+        row.held = raised(domain::Alert::Suspicion).or_else(|| raised(domain::Alert::MoveLimit));
+    }
+    row
 }
 
 /// A node. Missing heartbeats hide its other states.
-fn row(id: NodeId, node: &Node, observed: &Observed, now: Timestamp) -> NodeRow {
+fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Timestamp) -> NodeRow {
     let seen = observed.nodes.get(&id);
     let (agent, edge) = (seen.and_then(|seen| seen.agent.as_ref()), seen.and_then(|seen| seen.edge.as_ref()));
     let last_seen = [agent, edge].into_iter().flatten().map(|role| role.last).max();
-    let silent = last_seen.is_some_and(|last| now.since(last) >= limits::LEASE_SUSPECT);
+    let silent = last_seen.is_some_and(|last| now.since(last).as_ms() >= observed.lease().as_ms() / 2);
     let word = match (node.health, node.state) {
         (NodeHealth::Offline, _) => "offline",
         (NodeHealth::Reachable, _) if silent => "suspected",
@@ -52,25 +85,52 @@ fn row(id: NodeId, node: &Node, observed: &Observed, now: Timestamp) -> NodeRow 
         (_, NodeState::Disabled) => "disabled",
     };
     let generation = |role: &RoleStatus| role.generation;
+    let announced = state.overlay.announced(id);
     NodeRow {
         id,
         name: node.name.clone(),
         state: word.to_owned(),
         roles: node.roles.iter().copied().collect(),
         capacity: node.capacity,
+        labels: node.labels.clone(),
+        instances: instance_counts(state, id),
+        drain: None,
         used: Capacity { memory: node.used, cpu: node.cpu_used },
         last_seen,
-        generation: node.generation,
+        generation: state.plan_generation(id).unwrap_or_default(),
         acknowledged: agent.map(generation),
         edge_acknowledged: edge.map(generation),
         pressure: agent.and_then(|role| role.pressure),
+        held: None,
         apart: seen.and_then(|seen| seen.apart.clone()),
+        endpoint: announced.map(|announced| announced.endpoint),
+        public_key: announced.map(|announced| announced.key.to_string()),
+        overlay_error: None,
+        links: Vec::new(),
     }
+}
+
+/// The instances of a node that have not stopped, by `app/env/process`.
+fn instance_counts(state: &Decided, node: NodeId) -> std::collections::BTreeMap<String, u32> {
+    let mut counts = std::collections::BTreeMap::new();
+    for (_, instance) in state.instances_on(node).filter(|(_, instance)| instance.holds_memory()) {
+        let Some(env) = state.envs.get(&instance.env) else { continue };
+        let Some(app) = state.apps.get(&env.app) else { continue };
+        *counts.entry(format!("{}/{}/{}", app.name, env.name, instance.process)).or_default() += 1;
+    }
+    counts
 }
 
 /// `POST /v1/nodes/{node}/drain`
 pub(crate) async fn drain(_: Write, node: NodeId) -> Result<Command> {
     Ok(Command::Node(NodeCommand::Drain { node }))
+}
+
+/// `POST /v1/nodes/{node}/settings`
+pub(crate) async fn configure(write: Write<NodeSettings>, node: NodeId) -> Result<Command> {
+    let NodeSettings { labels: set, remove_labels, drain_parallel } = write.body;
+    let remove = remove_labels.into_iter().collect();
+    Ok(Command::Node(NodeCommand::Configure { node, set, remove, drain_parallel }))
 }
 
 /// `POST /v1/nodes/{node}/activate`
@@ -96,6 +156,10 @@ pub(crate) async fn create_join_token(write: Write<JoinTokenRequest>, (): ()) ->
 /// `POST /v1/enrol`: the join token in the body is the credential.
 pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Result<Versioned<Enrolled>> {
     let body: EnrolRequest = request.json()?;
+    let own = body.credential.as_deref().map(own_credential).transpose()?;
+    if let Some(before) = own.as_ref().and_then(|credential| enrolled_with(&http, credential)) {
+        return before;
+    }
     let join = join_token(&http, &request, &body.join_token)?;
     let submission = Submission::of(&http, &request, Actor::Token(join), None)?;
     if let Some(executed) = submission.before(&http.core.state())? {
@@ -105,12 +169,17 @@ pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Resu
     if body.roles.is_empty() {
         return Err(refused(Code::InvalidRequest, "a node plays at least one role: agent or edge"));
     }
-    let credential = Secret::make(http.core.random());
+    if body.host_networks.as_ref().is_some_and(|networks| networks.len() > limits::HOST_NETWORKS + 1) {
+        return Err(refused(Code::InvalidRequest, "too many host networks"));
+    }
+    let credential = own.unwrap_or_else(|| Secret::make(http.core.random()));
     let command = Command::Node(NodeCommand::Enrol {
         join,
         name: body.name,
         roles: body.roles.into_iter().collect(),
         capacity: body.capacity,
+        labels: body.labels,
+        addressing: domain::Addressing { ranges: http.ranges, host_networks: body.host_networks },
         credential: credential.hash(),
     });
     let executed = submission.submit(&http, command).await?;
@@ -132,6 +201,26 @@ pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Resu
     Ok(Versioned::new(executed.event, enrolled))
 }
 
+/// A credential that a node has made.
+fn own_credential(text: &str) -> Result<Secret> {
+    let is_valid = |digits: &str| digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match text.strip_prefix("hf_").is_some_and(is_valid) {
+        true => Ok(Secret::from_text(text)),
+        false => Err(refused(Code::InvalidRequest, "a credential is hf_ and 64 hexadecimal digits")),
+    }
+}
+
+/// The answer to the enrolment that has used this credential, if there was one. The caller is that node.
+fn enrolled_with(http: &Http, credential: &Secret) -> Option<Result<Versioned<Enrolled>>> {
+    let state = http.core.state();
+    let token = state.tokens.get(state.token_hashes.get(&credential.hash())?)?;
+    let Some((node, known)) = token.node.and_then(|id| Some((id, state.nodes.get(&id)?))) else {
+        return Some(Err(refused(Code::InvalidRequest, "a node needs a credential of its own")));
+    };
+    let (credential, cluster) = (credential.reveal().to_owned(), http.core.cluster_id());
+    Some(Ok(Versioned::new(state.head, Enrolled { node, credential, cluster, prefix: known.prefix })))
+}
+
 /// The join token with this secret. A used one is found by the request that used it, so that a repeated request gets its
 /// own verdict.
 fn join_token(http: &Http, request: &RawRequest, secret: &str) -> Result<TokenId> {
@@ -145,7 +234,7 @@ fn join_token(http: &Http, request: &RawRequest, secret: &str) -> Result<TokenId
     let fits = |id: &TokenId| {
         state.tokens.get(id).is_some_and(|token| token.role == Role::Join && token.hash == hash)
     };
-    found.filter(fits).ok_or_else(|| no_entry("the join token is not known here, or was used"))
+    found.filter(fits).ok_or_else(|| no_entry("the join token was used already, or is not of this cluster"))
 }
 
 fn alive(http: &Http, join: TokenId) -> Result<()> {

@@ -120,7 +120,7 @@ pub(crate) fn check_role(state: &Decided, node: NodeId, role: NodeRole) -> Resul
 /// The generation of the newest plan for a role of a node.
 pub(crate) fn newest(state: &Decided, node: NodeId, role: NodeRole) -> Option<Generation> {
     match role {
-        NodeRole::Agent => state.nodes.get(&node).map(|node| node.generation),
+        NodeRole::Agent => state.plan_generation(node),
         NodeRole::Edge => Some(state.edge_generation),
     }
 }

@@ -3,11 +3,11 @@
 //! Nothing of the machine's own network is touched. Names hold the id of the process that made them,
 //! so that two tests never meet, and what a killed test left behind can be told and removed.
 
-use demo::{Failure, Outcome};
+use crate::{Failure, Outcome, Stamp, instances};
 use std::{
     fs::File,
     net::Ipv4Addr,
-    os::fd::AsRawFd,
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
     process::Command,
     sync::{
         Arc,
@@ -35,6 +35,7 @@ pub enum Way {
 
 /// Machines on an isolated network. Removed when dropped.
 pub struct Net {
+    own: String,
     bridge: String,
     hosts: Vec<Host>,
 }
@@ -67,25 +68,28 @@ impl Net {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         sweep();
         let own = format!("{MARK}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let mut net = Self { bridge: format!("{own}b"), hosts: Vec::new() };
+        let mut net = Self { bridge: format!("{own}b"), own, hosts: Vec::new() };
         let bridge = net.bridge.clone();
         ip(&format!("netns add {bridge}"))?;
         ip(&format!("-n {bridge} link add br0 type bridge"))?;
         ip(&format!("-n {bridge} link set br0 up"))?;
-        for number in 1..=count {
-            net.add(&own, u8::try_from(number).expect("a few machines"))?;
+        for at in 0..count {
+            net.add(at)?;
         }
         Ok(net)
     }
 
-    fn add(&mut self, own: &str, number: u8) -> Outcome {
-        let (bridge, name) = (&self.bridge, format!("{own}-{number}"));
+    fn add(&mut self, at: usize) -> Outcome {
+        let number = u8::try_from(at + 1).expect("a few machines");
+        let (bridge, name) = (&self.bridge, format!("{}-{number}", self.own));
         let address = Ipv4Addr::new(10, 77, 0, number);
         ip(&format!("netns add {name}"))?;
         let entry = File::open(format!("/run/netns/{name}"));
         let entry = entry.map_err(|error| Failure::new(format!("open {name}"), error))?;
-        self.hosts.push(Host { name: name.clone(), address, entry: Arc::new(entry) });
-        ip(&format!("-n {name} link add eth0 type veth peer name m{number} netns {bridge}"))?;
+        self.hosts.insert(at, Host { name: name.clone(), address, entry: Arc::new(entry) });
+        // The same hardware address after a reboot, so that the neighbours' caches stay valid.
+        let mac = format!("02:77:00:00:00:{number:02x}");
+        ip(&format!("-n {name} link add eth0 address {mac} type veth peer name m{number} netns {bridge}"))?;
         ip(&format!("-n {bridge} link set m{number} master br0 up"))?;
         ip(&format!("-n {name} addr add {address}/24 dev eth0"))?;
         ip(&format!("-n {name} link set eth0 up"))?;
@@ -93,6 +97,14 @@ impl Net {
         run("ip", &["netns", "exec", &name, "nft", TABLE])
     }
 
+    /// Gives a machine a new namespace: interfaces, routes, rules and connections are gone, as after a reboot.
+    pub fn reboot(&mut self, at: usize) -> Outcome {
+        ip(&format!("-n {} link del m{}", self.bridge, at + 1))?;
+        ip(&format!("netns del {}", self.hosts.remove(at).name))?;
+        self.add(at)
+    }
+
+    /// The machine with this index.
     pub fn host(&self, at: usize) -> &Host {
         &self.hosts[at]
     }
@@ -111,18 +123,46 @@ fn sweep() {
     for entry in std::fs::read_dir("/run/netns").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let pid = name.strip_prefix(MARK).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
-        if pid.is_some_and(|pid| !demo::alive(pid)) {
+        if pid.is_some_and(|pid| !crate::alive(pid)) {
+            let parents = instances::parents();
+            for process in processes_in(&name) {
+                // Containers are in other namespaces, below their monitors.
+                let family = instances::family(&parents, process.pid);
+                family.into_iter().chain([process]).for_each(|process| process.kill(libc::SIGKILL));
+            }
             ip(&format!("netns del {name}")).ok();
         }
     }
 }
 
+/// The processes in a namespace, except this one.
+fn processes_in(name: &str) -> Vec<Stamp> {
+    let id = |path: String| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let Some(wanted) = id(format!("/run/netns/{name}")) else { return Vec::new() };
+    let others = instances::pids().into_iter().filter(|pid| *pid != std::process::id());
+    others.filter(|pid| id(format!("/proc/{pid}/ns/net")) == Some(wanted)).filter_map(Stamp::of).collect()
+}
+
 impl Host {
+    /// Its address on the bridge.
     pub fn address(&self) -> Ipv4Addr {
         self.address
     }
 
-    fn nft(&self, rule: &str) {
+    /// The processes on this machine. Containers have namespaces of their own.
+    pub fn processes(&self) -> Vec<Stamp> {
+        processes_in(&self.name)
+    }
+
+    /// Runs a shell script on this machine and returns its output.
+    pub fn shell(&self, script: &str) -> Outcome<String> {
+        let mut command = Command::new("sh");
+        self.place(command.args(["-ec", script]));
+        crate::image::run(&mut command)
+    }
+
+    /// Runs an nftables command. [`Host::heal`] empties the chains `in` and `out` of the table `inet cut`.
+    pub fn nft(&self, rule: &str) {
         run("ip", &["netns", "exec", &self.name, "nft", rule]).expect("a rule of nftables");
     }
 

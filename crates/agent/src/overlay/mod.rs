@@ -1,0 +1,213 @@
+//! The overlay network: a WireGuard tunnel to every other host (docs/decisions/0064-overlay.md).
+//!
+//! ```text
+//!  server ──plan──▶ disk ──▶ interface, peers, routes ──▶ probes ──links, key, endpoint──▶ server
+//! ```
+//! Invariants:
+//! - the private key never leaves this host.
+//! - a plan is stored before it is applied, and never replaced by an older one.
+//! - the tunnel outlives this process, and the next one changes only what differs from its plan.
+//! - without a peer on another machine nothing on the host is changed.
+
+mod endpoint;
+mod keys;
+mod links;
+mod ping;
+mod routes;
+mod tunnel;
+mod wireguard;
+
+use api::{ClientError, NodeClient, OverlayReport};
+use rt::RealDisk;
+use std::{
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
+use tunnel::Tunnel;
+use types::{NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
+
+/// The file with the plan.
+const PLAN: &str = "plan.json";
+
+/// The settings of a node's overlay.
+#[derive(Clone, Debug)]
+pub struct OverlayConfig {
+    /// The directory for its key and plan.
+    pub directory: PathBuf,
+    /// The node.
+    pub node: NodeId,
+    /// The role of this process. An edge leaves the overlay to the agent of its node, if there is one.
+    pub role: NodeRole,
+    /// The UDP port to listen on.
+    pub port: u16,
+    /// The endpoint for peers; detected if there is none.
+    pub advertise: Option<SocketAddr>,
+}
+
+/// The overlay of one node.
+#[derive(Debug)]
+pub struct Overlay {
+    config: OverlayConfig,
+    client: Arc<NodeClient>,
+    plan: Option<Arc<OverlayPlan>>,
+    tunnel: Tunnel,
+}
+
+impl Overlay {
+    /// Applies the stored plan, without a server. Failures are logged and repaired by [`Self::run`].
+    pub async fn start(config: OverlayConfig, client: Arc<NodeClient>) -> Self {
+        let plan = match load(&config.directory) {
+            Some(old) if old.node != config.node => {
+                // This machine has joined again. Its old interface has the port.
+                Tunnel::new(OverlayConfig { node: old.node, ..config.clone() }).remove().await;
+                None
+            }
+            plan => plan.map(Arc::new),
+        };
+        let mut tunnel = Tunnel::new(config.clone());
+        if let Some(plan) = &plan {
+            tunnel.reconcile(plan, &[]).await;
+        }
+        Self { config, client, plan, tunnel }
+    }
+
+    /// Follows plans, repairs the tunnel and reports its links until `shutdown`. The tunnel stays up.
+    pub async fn run(self, shutdown: CancellationToken) {
+        let Self { config, client, plan, tunnel } = self;
+        let (plans, reports) = (watch::Sender::new(plan), watch::Sender::new(OverlayReport::default()));
+        tokio::select! {
+            () = shutdown.cancelled() => {}
+            () = follow(&config, &client, &plans) => {}
+            () = maintain(tunnel, &client, plans.subscribe(), &reports) => {}
+            () = report(&client, plans.subscribe(), reports.subscribe()) => {}
+        }
+    }
+}
+
+type Plans = watch::Receiver<Option<Arc<OverlayPlan>>>;
+
+fn load(directory: &Path) -> Option<OverlayPlan> {
+    let path = directory.join(PLAN);
+    match std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+        Ok(plan) => Some(plan),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => {
+            tracing::warn!(%error, path = %path.display(), "cannot read the overlay plan; waiting for a server");
+            None
+        }
+    }
+}
+
+/// Replaces a file that only its owner can read. A crash leaves the old or the new content.
+async fn store(path: PathBuf, bytes: Vec<u8>) -> io::Result<()> {
+    let write = move || {
+        std::fs::create_dir_all(path.parent().expect("it is in the overlay's directory"))?;
+        rt::replace_file(&RealDisk, &path, &bytes).map_err(|error| error.source)
+    };
+    tokio::task::spawn_blocking(write).await?
+}
+
+/// The delay after a failed request. A server that refuses is asked less often than one that is restarting.
+fn retry_delay(error: &ClientError) -> Duration {
+    match error {
+        ClientError::Problem(_) => limits::OVERLAY_CHECK.into(),
+        _ => limits::OVERLAY_RETRY.into(),
+    }
+}
+
+/// Stores and publishes newer plans. Returns if the overlay belongs to another role of the node.
+async fn follow(
+    config: &OverlayConfig,
+    client: &NodeClient,
+    plans: &watch::Sender<Option<Arc<OverlayPlan>>>,
+) {
+    loop {
+        let held = plans.borrow().clone();
+        let is_newer = |plan: &OverlayPlan| held.as_ref().is_none_or(|held| plan.follows(held));
+        let delay = match client.overlay_poll(held.as_deref()).await {
+            Ok(None) => continue,
+            Ok(Some(plan)) if plan.role != config.role => return,
+            Ok(Some(plan)) if plan.node == config.node && is_newer(&plan) => {
+                let bytes = serde_json::to_vec(&plan).expect("a plan is plain data");
+                match store(config.directory.join(PLAN), bytes).await {
+                    Ok(()) => {
+                        plans.send_replace(Some(Arc::new(plan)));
+                        continue;
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot store the overlay plan; keeping the old one")
+                    }
+                }
+                limits::OVERLAY_CHECK.into()
+            }
+            // From a server that is behind, or of another log.
+            Ok(Some(_)) => limits::OVERLAY_CHECK.into(),
+            Err(error) => retry_delay(&error),
+        };
+        tokio::time::sleep(delay).await;
+    }
+}
+
+/// Keeps the tunnel as the plan says, and measures its links.
+async fn maintain(
+    mut tunnel: Tunnel,
+    client: &NodeClient,
+    mut plans: Plans,
+    reports: &watch::Sender<OverlayReport>,
+) {
+    loop {
+        let plan = plans.borrow_and_update().clone();
+        let Some(plan) = plan else {
+            plans.changed().await.expect("the sender outlives this");
+            continue;
+        };
+        tunnel.reconcile(&plan, &client.servers()).await;
+        let next_check = Instant::now() + limits::OVERLAY_CHECK.into();
+        loop {
+            reports.send_replace(tunnel.report(&plan));
+            let is_due = tokio::select! {
+                _ = plans.changed() => true,
+                is_due = tunnel.probe(&plan) => is_due,
+            };
+            if is_due || Instant::now() >= next_check {
+                break;
+            }
+        }
+    }
+}
+
+/// Sends a report at once if it has news, and at intervals otherwise. A single host sends none.
+async fn report(client: &NodeClient, plans: Plans, mut reports: watch::Receiver<OverlayReport>) {
+    // Everything except the measurements that always vary.
+    let news = |report: &OverlayReport| {
+        let mut links: Vec<_> = report.links.iter().map(|link| (link.peer.clone(), link.mtu)).collect();
+        // With more links than are reported, the selection changes all the time.
+        links.retain(|_| report.links.len() < limits::OVERLAY_LINKS);
+        links.sort();
+        (report.announcement.clone(), report.error.clone(), report.links_down, links)
+    };
+    let mut sent = OverlayReport::default();
+    loop {
+        let peers = plans.borrow().as_ref().map_or(0, |plan| plan.peers.len() as u32);
+        let interval =
+            Duration::from(limits::OVERLAY_CHECK) + Duration::from(limits::OVERLAY_REPORT_PER_PEER) * peers;
+        let has_news = async { drop(reports.wait_for(|report| news(report) != news(&sent)).await) };
+        let _news_or_due = tokio::time::timeout(interval, has_news).await;
+        let report = reports.borrow().clone();
+        if report == OverlayReport::default() && sent == report {
+            continue;
+        }
+        match client.overlay_report(&report).await {
+            Ok(()) => sent = report,
+            Err(error) => {
+                tracing::debug!(%error, "the state of the overlay was not reported");
+                tokio::time::sleep(retry_delay(&error)).await;
+            }
+        }
+    }
+}

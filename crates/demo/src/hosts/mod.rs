@@ -1,0 +1,289 @@
+//! Several hosts on this machine, each in a network namespace, with real containers.
+//!
+//! ```text
+//!   h0  10.77.0.1   holdfast up: server, agent, edge; commands run here
+//!   h1  10.77.0.2   holdfast join --foreground
+//!   …
+//!   the client      the last address; the hosts' default gateway, which forwards nothing
+//! ```
+//!
+//! Hosts share the file system, so each can read an image in an OCI layout (`oci:PATH:TAG`). Logs are in `logs/NAME.log`.
+
+mod cuts;
+pub use cuts::Traffic;
+
+mod site;
+pub use site::Site;
+
+use crate::{
+    Answer, Cli, Failure, Outcome, Process, Running, Stamp, Target, clear_host, get_blocking,
+    net::{Host, Net, Way},
+    wait_for,
+};
+use serde_json::Value;
+use std::{
+    ffi::OsStr,
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+/// The port of the API on host 0.
+const API_PORT: u16 = 7070;
+/// The pause between commands that poll, which cost more than most checks.
+const POLL: Duration = Duration::from_millis(150);
+/// The timeout of a single request.
+const REQUEST: Duration = Duration::from_secs(6);
+
+/// Hosts and a client on an isolated network. Dropping it removes all processes, mounts and namespaces.
+pub struct Hosts {
+    binary: PathBuf,
+    dir: PathBuf,
+    machines: Vec<Machine>,
+    net: Net,
+}
+
+#[derive(Default)]
+struct Machine {
+    flags: Vec<String>,
+    process: Option<Process>,
+    is_off: bool,
+}
+
+impl Hosts {
+    /// The timeout for expected results.
+    pub const SOON: Duration = Duration::from_secs(60);
+
+    /// Creates the network of `count` hosts. Starts no process.
+    pub fn new(binary: &Path, dir: &Path, count: usize) -> Outcome<Self> {
+        let dir = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        let dir = dir.map_err(|error| Failure::new("make the directory of the hosts", error))?;
+        let machines = (0..count).map(|_| Machine::default()).collect();
+        let hosts = Self { binary: binary.to_owned(), dir, machines, net: Net::new(count + 1)? };
+        (0..count).try_for_each(|at| hosts.add_gateway(at))?;
+        Ok(hosts)
+    }
+
+    /// Adds flags to all later starts of a host: those of `up` on host 0, those of `join` on the others.
+    pub fn add_flags(&mut self, at: usize, flags: &[&str]) {
+        self.machines[at].flags.extend(flags.iter().map(ToString::to_string));
+    }
+
+    /// Starts all hosts, and waits until the server has heard from each.
+    pub fn start_all(&mut self) -> Outcome {
+        (0..self.count()).try_for_each(|at| self.start(at))?;
+        (0..self.count()).try_for_each(|at| self.wait_ready(at))
+    }
+
+    /// Starts a host, and boots it first if it is off. The first start enrols it; later ones need no server.
+    pub fn start(&mut self, at: usize) -> Outcome {
+        if std::mem::take(&mut self.machines[at].is_off) {
+            self.net.reboot(at)?;
+            self.add_gateway(at)?;
+        }
+        let (name, identity) = (Self::name(at), self.data(at).join("node.toml"));
+        let mut command = self.program(at, &self.binary);
+        if at == 0 {
+            command.args(["up", "--listen", &format!("0.0.0.0:{API_PORT}"), "--acme-directory", "off"]);
+        } else {
+            command.args(["join", &self.url(), "--foreground"]);
+            if !identity.exists() {
+                command.args(["--token", &self.join_token()?]);
+            }
+        }
+        command.args(["--name", &name, "--data-dir"]).arg(self.data(at)).args(&self.machines[at].flags);
+        let mut process = Process::start(&self.dir, &name, &mut command)?;
+        process.wait_until("its enrolment", Self::SOON, || {
+            (identity.exists() && self.context(0).exists()).then_some(())
+        })?;
+        self.machines[at].process = Some(process);
+        Ok(())
+    }
+
+    /// Waits until each role of a host has acknowledged a plan.
+    pub fn wait_ready(&self, at: usize) -> Outcome {
+        self.wait(&format!("{} to be ready", Self::name(at)), || {
+            let node = self.node(at).ok()?;
+            let field = |role: &Value| if role == "edge" { "edge_acknowledged" } else { "acknowledged" };
+            node["roles"].as_array()?.iter().all(|role| node[field(role)].is_u64()).then_some(())
+        })
+    }
+
+    /// Cuts the power of a host: it drops all packets, and all its processes and containers are killed. Its files stay.
+    pub fn kill(&mut self, at: usize) -> Outcome {
+        // Silent first, so that no peer sees a connection close.
+        self.host(at).cut(Way::Both);
+        self.machines[at].is_off = true;
+        self.clear(at)
+    }
+
+    /// Cuts the power of all hosts at the same time.
+    pub fn kill_all(&mut self) -> Outcome {
+        (0..self.count()).for_each(|at| self.host(at).cut(Way::Both));
+        (0..self.count()).try_for_each(|at| self.kill(at))
+    }
+
+    /// The number of hosts.
+    pub fn count(&self) -> usize {
+        self.machines.len()
+    }
+
+    /// The name of a host's node: `h0`, `h1`, …
+    pub fn name(at: usize) -> String {
+        format!("h{at}")
+    }
+
+    /// The network namespace of a host.
+    pub fn host(&self, at: usize) -> &Host {
+        self.net.host(at)
+    }
+
+    /// The network namespace of the client. Threads started [inside](Host::inside) it stay there.
+    pub fn client(&self) -> &Host {
+        self.net.host(self.count())
+    }
+
+    /// The directory with all files.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The data directory of a host.
+    pub fn data(&self, at: usize) -> PathBuf {
+        self.dir.join(Self::name(at))
+    }
+
+    /// The URL of the API for other hosts. A join token has the fingerprint.
+    pub fn url(&self) -> String {
+        format!("https://{}:{API_PORT}", self.host(0).address())
+    }
+
+    /// A command for a host, without `HOLDFAST_` variables of the caller. Only host 0 has the owner's context.
+    pub fn program(&self, at: usize, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
+            command.env_remove(name);
+        }
+        self.host(at).place(command.current_dir(&self.dir).env("HOLDFAST_CONFIG", self.context(at)));
+        command
+    }
+
+    /// Runs a command as the owner. For its exit code see [`Cli::executed`].
+    pub fn cli(&self, arguments: &[&str]) -> Outcome<Cli> {
+        Cli::run(self.program(0, &self.binary).args(arguments), "")
+    }
+
+    /// Runs a command with `--json`, and parses its output.
+    pub fn json(&self, arguments: &[&str]) -> Outcome<Value> {
+        self.cli(&[arguments, &["--json"]].concat())?.executed()?.json()
+    }
+
+    /// Applies a manifest, and waits for its deploy.
+    pub fn apply(&self, manifest: &str, flags: &[&str]) -> Outcome<Cli> {
+        let written = fs::write(self.dir.join("holdfast.toml"), manifest);
+        written.map_err(|error| Failure::new("write the manifest", error))?;
+        self.cli(&[&["apply", "--yes"], flags].concat())
+    }
+
+    /// Creates a join token.
+    pub fn join_token(&self) -> Outcome<String> {
+        let output = self.json(&["nodes", "join-token"])?;
+        let token = output["result"]["secret"].as_str().map(str::to_owned);
+        token.ok_or_else(|| Failure(format!("no join token in {output}")))
+    }
+
+    /// The row of a host in `holdfast nodes list`.
+    pub fn node(&self, at: usize) -> Outcome<Value> {
+        let (rows, name) = (self.json(&["nodes", "list"])?, Self::name(at));
+        let row = rows.as_array().into_iter().flatten().find(|row| row["name"] == name.as_str());
+        row.cloned().ok_or_else(|| Failure(format!("no node {name}")))
+    }
+
+    /// The rows of `holdfast ps` for an app.
+    pub fn instances(&self, app: &str) -> Outcome<Vec<Value>> {
+        Ok(self.json(&["ps", "--app", app])?.as_array().cloned().unwrap_or_default())
+    }
+
+    /// The instances that run on a host, found in `/proc`.
+    pub fn running(&self, at: usize) -> Vec<Running> {
+        Running::find(&self.data(at).join("agent"))
+    }
+
+    /// Plain HTTP at a port of a host.
+    pub fn target(&self, at: usize, port: u16) -> Target {
+        Target { address: SocketAddr::from((self.host(at).address(), port)), tls: None }
+    }
+
+    /// Requests a page from the client's machine.
+    pub fn get(&self, target: &Target, path: &str) -> Outcome<Answer> {
+        self.client().inside(|| get_blocking(target, path, REQUEST))
+    }
+
+    /// Waits until `fact` returns a value. The error has the nodes, the instances and the end of each log.
+    pub fn wait<T>(&self, what: &str, mut fact: impl FnMut() -> Option<T>) -> Outcome<T> {
+        let poll = || {
+            fact().or_else(|| {
+                std::thread::sleep(POLL);
+                None
+            })
+        };
+        wait_for(what, Self::SOON, poll).map_err(|failure| Failure(format!("{failure}\n{}", self.report())))
+    }
+
+    /// The state of the cluster, for error messages.
+    pub fn report(&self) -> String {
+        let lists = [&["nodes", "list"][..], &["ps", "--all"]];
+        let lists = lists.iter().filter_map(|list| self.cli(list).ok()).map(|cli| cli.stdout + &cli.stderr);
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let logs = processes.map(|process| format!("{}:\n{}", process.log().display(), process.last_words()));
+        lists.chain(logs).collect::<Vec<_>>().join("\n")
+    }
+
+    fn context(&self, at: usize) -> PathBuf {
+        self.dir.join(format!("context-{}.toml", Self::name(at)))
+    }
+
+    fn add_gateway(&self, at: usize) -> Outcome {
+        self.host(at).shell(&format!("ip route add default via {}", self.client().address())).map(drop)
+    }
+
+    /// Removes everything of a host except its files.
+    fn clear(&mut self, at: usize) -> Outcome {
+        let links = self.host(at).shell("ip -brief link").unwrap_or_default();
+        // The roles first, so that none restarts anything. Monitors later, because containers are found through them.
+        let is_monitor = |process: &Stamp| {
+            fs::read_to_string(format!("/proc/{}/comm", process.pid))
+                .is_ok_and(|name| name.trim() == "conmon")
+        };
+        self.kill_processes(at, |process| !is_monitor(process))?;
+        let containers = clear_host(&self.data(at));
+        self.kill_processes(at, |_| true)?;
+        self.machines[at].process = None;
+        // A reboot empties `/run`, which the hosts share.
+        for tunnel in links.split_whitespace().filter(|name| name.starts_with("hfw")) {
+            fs::remove_file(format!("/run/wireguard/{tunnel}.sock")).ok();
+        }
+        containers
+    }
+
+    fn kill_processes(&self, at: usize, is_victim: impl Fn(&Stamp) -> bool) -> Outcome {
+        wait_for("the processes of a host to end", Self::SOON, || {
+            let left: Vec<Stamp> = self.host(at).processes().into_iter().filter(&is_victim).collect();
+            left.iter().for_each(|process| process.kill(libc::SIGKILL));
+            left.is_empty().then_some(())
+        })
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.report());
+        }
+        for at in 0..self.count() {
+            self.clear(at).ok();
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! The network of instances across hosts: prefixes of nodes, and which remote instances a node has to know.
+//!
+//! The reasons are in docs/decisions/0065-instances-across-hosts.md.
+
+pub(crate) mod prefixes;
+pub(crate) mod remote;
+
+use imbl::{OrdMap, OrdSet};
+use remote::Changed;
+use serde::{Deserialize, Serialize};
+use types::{
+    EnvId, Generation, Name, NodeId, OrgId,
+    network::{IpPrefix, Ranges},
+};
+
+/// The state of the network.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Network {
+    /// The ranges that new prefixes come from.
+    pub ranges: Ranges,
+    /// Every prefix that a node ever had. A removed host may still run, so none is assigned twice.
+    assigned: OrdSet<IpPrefix>,
+    /// The number of instances of each environment on each node.
+    hosted: OrdMap<(NodeId, EnvId), u32>,
+    /// `allow_from` in reverse: the org, app and name of a client, and an environment that admits it.
+    grants: OrdSet<((OrgId, Name, Name), EnvId)>,
+    /// When instances last changed that the hosts of an environment know.
+    changed: OrdMap<EnvId, Changed>,
+    /// When edges or prefixes last changed, which all nodes know.
+    all_changed: Generation,
+}

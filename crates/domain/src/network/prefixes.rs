@@ -1,0 +1,193 @@
+//! Assigns prefixes to nodes, and IPv4 addresses in them to instances. Neither ever changes.
+
+use crate::{
+    command::Context,
+    event::{Envelope, Event},
+    rejection::Rejection,
+    state::{Instance, Node, State},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
+};
+use types::{
+    NodeId,
+    network::{IPV4_RANGES, IPV6_RANGE, IpPrefix, NODE_IPV4_BITS, NODE_IPV6_BITS, Ranges},
+    plan::NodeRole,
+};
+
+/// The addresses for instances in an IPv4 prefix: all but the first and the last.
+const HOST_NUMBERS: u16 = (1 << (32 - NODE_IPV4_BITS)) - 2;
+/// The first event format with [`Event::PrefixesAssigned`].
+const FORMAT: u32 = 4;
+
+/// What an enrolment needs to assign prefixes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Addressing {
+    /// The ranges that the server is configured with. They replace the recorded ones.
+    pub ranges: Ranges,
+    /// The networks that the host uses, each with its interface. `None` from earlier versions: nothing can be
+    /// checked, so no IPv4 prefix is assigned.
+    pub host_networks: Option<BTreeMap<IpPrefix, String>>,
+}
+
+/// Why a host gets no prefix.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
+pub enum RangeRefusal {
+    #[error(
+        "the cluster's range {range} overlaps with {network} ({by}) of this host; start the servers with another {}",
+        flag(*range)
+    )]
+    Overlap { range: IpPrefix, network: IpPrefix, by: String },
+    #[error(
+        "the prefix {prefix} of node {node} overlaps with {network} ({by}) of this host; renumber that network, or remove that node"
+    )]
+    NodeOverlap { prefix: IpPrefix, node: String, network: IpPrefix, by: String },
+    #[error(
+        "the cluster's range {range} has no free prefix (those of removed nodes are not reused); start the servers with another {}",
+        flag(*range)
+    )]
+    Exhausted { range: IpPrefix },
+}
+
+const fn flag(range: IpPrefix) -> &'static str {
+    if range.address().is_ipv4() { "--ipv4-range" } else { "--ipv6-range" }
+}
+
+impl Addressing {
+    /// A network of the host that overlaps with a range.
+    fn overlap(&self, range: IpPrefix) -> Option<(IpPrefix, String)> {
+        let (network, by) =
+            self.host_networks.iter().flatten().find(|(network, _)| network.overlaps(range))?;
+        Some((*network, by.clone()))
+    }
+
+    fn check(&self, state: &State, ranges: Ranges) -> Result<(), RangeRefusal> {
+        for range in ranges.ipv4.into_iter().chain(ranges.ipv6) {
+            if let Some((network, by)) = self.overlap(range) {
+                return Err(RangeRefusal::Overlap { range, network, by });
+            }
+        }
+        // They may be of an earlier range.
+        for node in state.nodes.values() {
+            let found = node.ipv4.and_then(|prefix| Some((prefix, self.overlap(prefix)?)));
+            if let Some((prefix, (network, by))) = found {
+                return Err(RangeRefusal::NodeOverlap { prefix, node: node.name.to_string(), network, by });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The IPv6 prefix of a new node, and the event that records ranges and IPv4 prefixes if there are new ones. Agents
+/// get IPv4 prefixes once there are two of them.
+pub(crate) fn assign(
+    state: &State,
+    (id, roles): (NodeId, &BTreeSet<NodeRole>),
+    addressing: &Addressing,
+    context: &Context,
+) -> Result<(Ipv6Addr, Option<Event>), Rejection> {
+    let (configured, recorded) = (addressing.ranges, state.network.ranges);
+    let mut ranges =
+        Ranges { ipv4: configured.ipv4.or(recorded.ipv4), ipv6: configured.ipv6.or(recorded.ipv6) };
+    let may_record = state.format >= FORMAT;
+    let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
+    let new = roles.contains(&NodeRole::Agent).then_some((id, None));
+    let agents: Vec<_> = agents.map(|(id, node)| (*id, node.ipv4)).chain(new).collect();
+    let needs_ipv4 = may_record && agents.len() > 1 && addressing.host_networks.is_some();
+    if needs_ipv4 && ranges.ipv4.is_none() {
+        let unused = IPV4_RANGES.into_iter().find(|range| addressing.overlap(*range).is_none());
+        ranges.ipv4 = unused.or(Some(IPV4_RANGES[0]));
+    }
+    addressing.check(state, ranges)?;
+    let mut ipv4 = Vec::new();
+    if let Some(range) = ranges.ipv4.filter(|_| needs_ipv4) {
+        let mut free = free(state, range, NODE_IPV4_BITS, 0);
+        for (node, _) in agents.iter().filter(|(_, prefix)| prefix.is_none()) {
+            ipv4.push((*node, free.next().ok_or(RangeRefusal::Exhausted { range })?));
+        }
+    }
+    // A random one, so that clusters on one machine or network do not collide.
+    let (range, random) = (ranges.ipv6.unwrap_or(IPV6_RANGE), context.dice(2) >> 72);
+    let Some(IpAddr::V6(prefix)) = free(state, range, NODE_IPV6_BITS, random).next().map(IpPrefix::address)
+    else {
+        return Err(RangeRefusal::Exhausted { range }.into());
+    };
+    let is_new = may_record && (ranges != recorded || !ipv4.is_empty());
+    Ok((prefix, is_new.then_some(Event::PrefixesAssigned { ranges, ipv4 })))
+}
+
+/// The prefixes of this length in a range that no node ever had, from the one with the index `start` around.
+fn free(state: &State, range: IpPrefix, length: u8, start: u128) -> impl Iterator<Item = IpPrefix> {
+    let count = 1u128 << length.saturating_sub(range.length());
+    let nth = move |index: u128| match range.address() {
+        IpAddr::V4(first) => IpPrefix::v4((first.to_bits() | (index as u32) << (32 - length)).into(), length),
+        IpAddr::V6(first) => IpPrefix::v6((first.to_bits() | index << (128 - length)).into(), length),
+    };
+    (0..count)
+        .map(move |step| nth((start + step) % count))
+        .filter(|one| !state.network.assigned.contains(one))
+}
+
+impl Node {
+    /// The prefixes that other hosts route to it: IPv6, and IPv4 if it has one.
+    pub fn prefixes(&self) -> Vec<IpPrefix> {
+        [IpPrefix::v6(self.prefix, NODE_IPV6_BITS)].into_iter().chain(self.ipv4).collect()
+    }
+
+    /// The address of the host itself in the overlay.
+    pub const fn overlay_address(&self) -> Ipv6Addr {
+        Ipv6Addr::from_bits(self.prefix.to_bits() | 1)
+    }
+
+    /// The IPv4 address by which other hosts know one of its instances.
+    pub fn ipv4_of(&self, instance: &Instance) -> Option<Ipv4Addr> {
+        let IpAddr::V4(first) = self.ipv4?.address() else { return None };
+        Some(Ipv4Addr::from_bits(first.to_bits() + u32::from(instance.host_number?)))
+    }
+}
+
+impl State {
+    /// Notes a node that was enrolled or is being removed.
+    pub(crate) fn note_prefix(&mut self, envelope: &Envelope, id: NodeId) {
+        let Some(node) = self.nodes.get(&id) else { return };
+        self.network.assigned.insert(IpPrefix::v6(node.prefix, NODE_IPV6_BITS));
+        if node.roles.contains(&NodeRole::Edge) {
+            self.network.all_changed = self.generation_of(envelope.id);
+        }
+    }
+
+    pub(crate) fn apply_prefixes(
+        &mut self,
+        envelope: &Envelope,
+        ranges: Ranges,
+        ipv4: &[(NodeId, IpPrefix)],
+    ) {
+        self.network.ranges = ranges;
+        for (id, prefix) in ipv4 {
+            let Some(node) = self.nodes.get_mut(id).map(Arc::make_mut) else { continue };
+            node.ipv4 = Some(*prefix);
+            self.network.assigned.insert(*prefix);
+            // A new node has no instances yet, so no plan changes.
+            if self.instances_on(*id).next().is_some() {
+                self.network.all_changed = self.generation_of(envelope.id);
+            }
+        }
+    }
+
+    /// Takes the next free host number of a node's IPv4 prefix. Numbers go round, so each is reused as late as
+    /// possible. This is part of the fold: changing it would renumber running instances.
+    pub(crate) fn take_host_number(&mut self, id: NodeId) -> Option<u16> {
+        let (first, count) = (self.nodes.get(&id)?.host_numbers, u64::from(HOST_NUMBERS));
+        let used: BTreeSet<u16> = match first < count {
+            true => BTreeSet::new(),
+            false => self.instances_on(id).filter_map(|(_, instance)| instance.host_number).collect(),
+        };
+        let number = |turn: u64| (turn % count) as u16 + 1;
+        let turn = (first..first + count).find(|turn| !used.contains(&number(*turn)))?;
+        Arc::make_mut(self.nodes.get_mut(&id)?).host_numbers = turn + 1;
+        Some(number(turn))
+    }
+}

@@ -1,0 +1,210 @@
+//! Which instances on other nodes are in a node's plan, and when they changed.
+//!
+//! A node knows the instances of its own environments and of those *related* to them: one admits the other with
+//! `allow_from`. An event about an instance marks these environments, not their nodes, so its cost does not grow with
+//! the size of an environment. [`State::plan_generation`] collects the marks.
+
+use crate::{
+    event::Envelope,
+    state::{InstanceState, State},
+};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{
+    EnvId, Generation, Name, NodeId, OrgId,
+    manifest::EnvLabel,
+    network::{Remote, RemoteEnv, RemoteInstance},
+    plan::NodeRole,
+};
+
+const FIRST: EnvId = EnvId::from_u128(0);
+const LAST: EnvId = EnvId::from_u128(u128::MAX);
+
+/// The last changes of instances. A change on a node is no news for that node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Changed {
+    /// The node of the last change.
+    node: NodeId,
+    last: Generation,
+    /// The last change on any other node.
+    elsewhere: Generation,
+}
+
+impl State {
+    /// The generation of a node's plan; `None` for an unknown node.
+    pub fn plan_generation(&self, node: NodeId) -> Option<Generation> {
+        let own = self.nodes.get(&node)?.generation.max(self.network.all_changed);
+        let changes = self.envs_on(node).filter_map(|env| self.network.changed.get(&env));
+        let remote =
+            changes.map(|changed| if changed.node == node { changed.elsewhere } else { changed.last });
+        Some(remote.fold(own, Generation::max))
+    }
+
+    /// The environments with instances on a node.
+    fn envs_on(&self, node: NodeId) -> impl Iterator<Item = EnvId> {
+        self.network.hosted.range((node, FIRST)..=(node, LAST)).map(|((_, env), _)| *env)
+    }
+
+    fn env_of(&self, org: OrgId, label: &EnvLabel) -> Option<EnvId> {
+        let app = self.app_names.get(&(org, label.app.clone()))?;
+        self.env_names.get(&(*app, label.env.clone())).copied()
+    }
+
+    /// The environments that this one admits.
+    fn clients(&self, env: EnvId) -> Vec<EnvId> {
+        self.allows(env).into_iter().filter_map(|label| self.env_of(self.org_of(env)?, label)).collect()
+    }
+
+    /// The environments that admit this one.
+    fn targets(&self, id: EnvId) -> Vec<EnvId> {
+        let label = || -> Option<(OrgId, Name, Name)> {
+            let env = self.envs.get(&id).filter(|_| !self.is_deleted(id))?;
+            let app = self.apps.get(&env.app)?;
+            Some((app.org, app.name.clone(), env.name.clone()))
+        };
+        let Some(label) = label() else { return Vec::new() };
+        self.network.grants.range((label.clone(), FIRST)..=(label, LAST)).map(|(_, target)| *target).collect()
+    }
+
+    fn related(&self, env: EnvId) -> Vec<EnvId> {
+        if self.network.grants.is_empty() {
+            return Vec::new();
+        }
+        [self.clients(env), self.targets(env)].concat()
+    }
+
+    /// Notes that an instance was placed, was removed, or changed its readiness.
+    pub(crate) fn touch_remote(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
+        for env in self.related(env).into_iter().chain([env]) {
+            self.mark(envelope, env, node);
+        }
+    }
+
+    fn mark(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
+        let last = self.generation_of(envelope.id);
+        let elsewhere = match self.network.changed.get(&env) {
+            Some(before) if before.node == node => before.elsewhere,
+            Some(before) => before.last,
+            None => Generation::ZERO,
+        };
+        self.network.changed.insert(env, Changed { node, last, elsewhere });
+    }
+
+    /// Notes an instance that was placed.
+    pub(crate) fn add_hosted(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
+        *self.network.hosted.entry((node, env)).or_default() += 1;
+        self.touch_remote(envelope, env, node);
+    }
+
+    /// Notes an instance that was removed.
+    pub(crate) fn remove_hosted(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
+        match self.network.hosted.get_mut(&(node, env)) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.network.hosted.remove(&(node, env))),
+        }
+        self.touch_remote(envelope, env, node);
+    }
+
+    /// Notes that two environments became related or ceased to be: the hosts of each gain or lose the other.
+    fn touch_relation(&mut self, envelope: &Envelope, one: EnvId, other: EnvId) {
+        for (known, by) in [(one, other), (other, one)] {
+            let nodes: BTreeSet<NodeId> =
+                self.instances_of(known).map(|(_, instance)| instance.node).collect();
+            // After two marks it is news for every node.
+            nodes.into_iter().take(2).for_each(|node| self.mark(envelope, by, node));
+        }
+    }
+
+    /// Notes a change of the environments that this one admits.
+    pub(crate) fn change_grants(
+        &mut self,
+        envelope: &Envelope,
+        env: EnvId,
+        before: &BTreeSet<EnvLabel>,
+        after: &BTreeSet<EnvLabel>,
+    ) {
+        let Some(org) = self.org_of(env) else { return };
+        for label in before.symmetric_difference(after) {
+            let grant = ((org, label.app.clone(), label.env.clone()), env);
+            match after.contains(label) {
+                true => self.network.grants.insert(grant),
+                false => self.network.grants.remove(&grant),
+            };
+            if let Some(client) = self.env_of(org, label) {
+                self.touch_relation(envelope, env, client);
+            }
+        }
+    }
+
+    /// Ends the relations of an environment that is about to be deleted.
+    pub(crate) fn end_relations(&mut self, envelope: &Envelope, env: EnvId) {
+        for target in self.targets(env) {
+            self.touch_relation(envelope, env, target);
+        }
+        let before = self.allows(env).into_iter().cloned().collect();
+        self.change_grants(envelope, env, &before, &BTreeSet::new());
+    }
+
+    /// Notes that a node has entered the overlay: names resolve to more instances. Its agent may also have stored its
+    /// plan with an earlier version, without the edges that now come through the tunnel.
+    pub(crate) fn note_announced(&mut self, envelope: &Envelope) {
+        self.network.all_changed = self.generation_of(envelope.id);
+    }
+
+    /// Forgets the marks of an environment that has no instances and was deleted.
+    pub(crate) fn forget_marks(&mut self, env: EnvId) {
+        self.network.changed.remove(&env);
+    }
+}
+
+/// What a node has to know about other hosts. Adds the grants between its environments and remote ones to `allowed`.
+pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BTreeSet<EnvId>>) -> Remote {
+    let (mut known, mut grants) = (BTreeSet::new(), Vec::new());
+    for env in state.envs_on(id) {
+        let (clients, targets) = (state.clients(env), state.targets(env));
+        grants.extend(clients.iter().map(|client| (*client, (env, *client))));
+        grants.extend(targets.iter().map(|target| (*target, (*target, env))));
+        known.extend(clients.into_iter().chain(targets).chain([env]));
+    }
+    let envs: BTreeMap<EnvId, RemoteEnv> =
+        known.into_iter().filter_map(|env| Some((env, remote_env(state, env, id)?))).collect();
+    for (_, (target, client)) in grants.into_iter().filter(|(other, _)| envs.contains_key(other)) {
+        allowed.entry(target).or_default().insert(client);
+    }
+    let edges =
+        state.nodes.iter().filter(|(other, node)| **other != id && node.roles.contains(&NodeRole::Edge));
+    let own = state.nodes.get(&id);
+    let ipv4 = state.instances_on(id).filter_map(|(instance, found)| Some((instance, own?.ipv4_of(found)?)));
+    Remote { envs, edges: edges.map(|(_, node)| node.overlay_address()).collect(), ipv4: ipv4.collect() }
+}
+
+/// The instances of an environment on nodes other than `here`; `None` if there are none.
+fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
+    // Without an IPv4 prefix of its own, a node gets no answers over IPv4.
+    let has_ipv4 = state.nodes.get(&here)?.ipv4.is_some();
+    // Names resolve only to what can be reached. Nodes on one machine need no overlay; hosts that were upgraded and
+    // have none are told from them by having no IPv4 prefix.
+    let is_in_overlay = |node| state.overlay.announced(node).is_some();
+    let is_connected = |other| match (is_in_overlay(here), is_in_overlay(other)) {
+        (false, false) => has_ipv4,
+        (here, other) => here && other,
+    };
+    let instances: Vec<RemoteInstance> = state
+        .instances_of(id)
+        .filter(|(_, instance)| instance.node != here)
+        .map(|(_, instance)| RemoteInstance {
+            process: instance.process.clone(),
+            address: instance.address,
+            ipv4: state
+                .nodes
+                .get(&instance.node)
+                .filter(|_| has_ipv4)
+                .and_then(|node| node.ipv4_of(instance)),
+            ready: instance.state == InstanceState::Ready && is_connected(instance.node),
+        })
+        .collect();
+    let env = state.envs.get(&id).filter(|_| !instances.is_empty())?;
+    let app = state.apps.get(&env.app)?;
+    let org = state.orgs.get(&app.org)?.name.clone();
+    Some(RemoteEnv { org, app: app.name.clone(), env: env.name.clone(), instances })
+}

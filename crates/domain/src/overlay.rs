@@ -1,0 +1,164 @@
+//! The overlay network: the public key and endpoint of each node, and the plans that are made from them.
+//!
+//! A node makes its own key and announces the public half. To rotate it, an operator retires the key; the node then
+//! announces a new one, and uses it as soon as that is in its plan, and so in the plans of its peers.
+
+use crate::{
+    decide::{Decision, conflict, done, missing},
+    event::{Envelope, Event, Subject},
+    rejection::Rejection,
+    state::{Node, State},
+};
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use types::{
+    Generation, NodeId,
+    overlay::{Announcement, OverlayPlan, Peer},
+    plan::NodeRole,
+};
+
+/// Events of the overlay. Stored: see [`crate::Event`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
+pub enum OverlayEvent {
+    /// A node has a new key or endpoint.
+    Announced { node: NodeId, announcement: Announcement },
+    /// A node is to replace its key.
+    KeyRetired { node: NodeId },
+}
+
+impl OverlayEvent {
+    pub(crate) const fn describe(&self) -> (&'static str, Subject) {
+        match self {
+            Self::Announced { node, .. } => ("node.announced", Subject::Node(*node)),
+            Self::KeyRetired { node } => ("node.key_retired", Subject::Node(*node)),
+        }
+    }
+}
+
+/// Commands about the overlay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
+pub enum OverlayCommand {
+    /// From a node: its key and endpoint.
+    Announce { node: NodeId, announcement: Announcement },
+    /// Has a node replace its key.
+    RotateKey { node: NodeId },
+}
+
+/// The nodes that have announced a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overlay {
+    members: OrdMap<NodeId, Member>,
+    /// The event that last changed the plans.
+    generation: Generation,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Member {
+    announcement: Announcement,
+    is_key_retired: bool,
+}
+
+impl Overlay {
+    /// What a node has announced last.
+    pub fn announced(&self, node: NodeId) -> Option<&Announcement> {
+        self.members.get(&node).map(|member| &member.announcement)
+    }
+}
+
+/// Decides a command about the overlay.
+pub(crate) fn decide(state: &State, command: &OverlayCommand) -> Result<Decision, Rejection> {
+    let (OverlayCommand::Announce { node, .. } | OverlayCommand::RotateKey { node }) = *command;
+    let name = &state.nodes.get(&node).ok_or_else(|| missing(format!("node {node}")))?.name;
+    if state.format < 4 {
+        return Err(Rejection::NotUpgraded);
+    }
+    let members = &state.overlay.members;
+    let (event, summary) = match (command, members.get(&node)) {
+        (OverlayCommand::Announce { announcement, .. }, Some(old)) if old.announcement == *announcement => {
+            (None, "unchanged".to_owned())
+        }
+        (OverlayCommand::Announce { announcement, .. }, _) => {
+            // WireGuard knows a peer by its key: two nodes with one key would get each other's traffic.
+            if members.iter().any(|(id, other)| *id != node && other.announcement.key == announcement.key) {
+                let why = "is the key of another node; delete overlay/key in the data directory";
+                return Err(Rejection::Invalid { what: format!("the WireGuard key of node {name}"), why });
+            }
+            let (ip, port) = (announcement.endpoint.ip(), announcement.endpoint.port());
+            // Events do not store a scope.
+            let has_scope = announcement.endpoint != SocketAddr::new(ip, port);
+            // Every peer would send its encrypted packets into its own tunnel again, without end.
+            let mut prefixes = state.nodes.values().flat_map(|node| node.prefixes());
+            let is_inside = prefixes.any(|prefix| prefix.contains(ip.to_canonical()));
+            if ip.is_unspecified() || ip.is_multicast() || port == 0 || has_scope || is_inside {
+                let why = "must be the address and port of one host, outside the prefixes of nodes";
+                return Err(Rejection::Invalid { what: format!("the endpoint of node {name}"), why });
+            }
+            let event = OverlayEvent::Announced { node, announcement: announcement.clone() };
+            (Some(event), format!("node {name} is at {}", announcement.endpoint))
+        }
+        (OverlayCommand::RotateKey { .. }, None) => {
+            return Err(conflict(format!("node {name}"), "not in an overlay network", "rotate its key"));
+        }
+        (OverlayCommand::RotateKey { .. }, Some(member)) => {
+            let event = (!member.is_key_retired).then_some(OverlayEvent::KeyRetired { node });
+            (event, format!("node {name} is replacing its WireGuard key"))
+        }
+    };
+    Ok(done(event.map(Event::Overlay).into_iter().collect(), summary).with_node(node))
+}
+
+/// The generation of the newest overlay plans.
+pub fn generation(state: &State) -> Generation {
+    state.overlay.generation.max(state.adopted_since())
+}
+
+/// The overlay plan of a node. `cluster` is the identity of the log.
+pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
+    let peer = |id: NodeId, node: &Node| Peer {
+        name: node.name.clone(),
+        address: node.overlay_address(),
+        prefixes: node.prefixes().iter().map(ToString::to_string).collect(),
+        announced: state.overlay.announced(id).cloned(),
+    };
+    let (own, others) = (state.nodes.get(&node)?, state.nodes.iter().filter(|(id, _)| **id != node));
+    Some(OverlayPlan {
+        node,
+        role: if own.roles.contains(&NodeRole::Agent) { NodeRole::Agent } else { NodeRole::Edge },
+        cluster: cluster.to_owned(),
+        adopted: state.adopted_since(),
+        generation: generation(state),
+        own: peer(node, own),
+        is_key_retired: state.overlay.members.get(&node).is_some_and(|member| member.is_key_retired),
+        peers: others.map(|(id, other)| (*id, peer(*id, other))).collect(),
+    })
+}
+
+impl State {
+    /// Makes new overlay plans if an event changes a peer.
+    pub(crate) fn apply_overlay(&mut self, envelope: &Envelope) {
+        match &envelope.event {
+            Event::Overlay(OverlayEvent::Announced { node, announcement }) => {
+                let old = self.overlay.members.get(node);
+                let is_key_retired =
+                    old.is_some_and(|old| old.is_key_retired && old.announcement.key == announcement.key);
+                let member = Member { announcement: announcement.clone(), is_key_retired };
+                if self.overlay.members.insert(*node, member).is_none() {
+                    self.note_announced(envelope);
+                }
+            }
+            Event::Overlay(OverlayEvent::KeyRetired { node }) => {
+                if let Some(member) = self.overlay.members.get_mut(node) {
+                    member.is_key_retired = true;
+                }
+            }
+            Event::NodeRemoved { node, .. } => drop(self.overlay.members.remove(node)),
+            Event::NodeEnrolled { .. } | Event::PrefixesAssigned { .. } => {}
+            _ => return,
+        }
+        self.overlay.generation = self.generation_of(envelope.id);
+    }
+}

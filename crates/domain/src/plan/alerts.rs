@@ -1,0 +1,58 @@
+//! Raises an alert when its condition begins, and clears it when that ends. Channels get each raised alert once.
+
+use super::{Observed, Step, liveness};
+use crate::{
+    command::Command,
+    nodes::NodeHealth,
+    scheduler::{Alert, SchedulerCommand},
+    state::{NodeState, State},
+};
+use types::{Timestamp, limits, plan::NodeRole};
+
+/// The alerts to raise and to clear.
+pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
+    let restarted = state.scheduler.alerts.get(&Alert::Restarted);
+    let restarted =
+        restarted.filter(|raised| raised.at <= now && now.since(raised.at) < limits::RESTART_ALERT);
+    let mut steps = vec![
+        alert(state, Alert::Suspicion, liveness::suspicion(state, observed, now)),
+        alert(state, Alert::MoveLimit, liveness::move_limit(state, now)),
+        alert(state, Alert::Restarted, restarted.map(|raised| raised.text.clone())),
+    ];
+    // A new leader knows too little to raise or clear these.
+    if now >= observed.since.plus(observed.lease().max(limits::LEASE_OFFLINE)) {
+        steps.push(alert(state, Alert::EdgeDown, edges_down(state, observed, now)));
+    }
+    steps.into_iter().flatten().collect()
+}
+
+/// Raises an alert if there are findings, and clears it if there are none; none if it is so already.
+pub fn alert(state: &State, alert: Alert, findings: impl IntoIterator<Item = String>) -> Option<Step> {
+    let command = match (listed(findings.into_iter()), state.scheduler.alerts.contains_key(&alert)) {
+        _ if state.format < 4 => return None,
+        (Some(text), false) => SchedulerCommand::Raise { alert, text },
+        (None, true) => SchedulerCommand::Clear { alert },
+        _ => return None,
+    };
+    Some(Step { command: Command::Scheduler(command), cause: state.head, why: alert.name().to_owned() })
+}
+
+/// Silent edges of nodes that are not offline. A restart of an edge raises nothing.
+fn edges_down(state: &State, observed: &Observed, now: Timestamp) -> Vec<String> {
+    let down = state.nodes.iter().filter(|(id, node)| {
+        let edge = observed.edge(**id);
+        node.roles.contains(&NodeRole::Edge)
+            && (node.state, node.health) == (NodeState::Active, NodeHealth::Reachable)
+            && now >= observed.expiry(edge).max(observed.last(edge).plus(limits::LEASE_OFFLINE))
+            && now < observed.expiry(observed.agent(**id))
+    });
+    down.map(|(_, node)| format!("the edge of {} does not renew its lease", node.name)).collect()
+}
+
+/// The first few texts as one; none if there are none.
+fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> {
+    let mut named: Vec<String> = texts.by_ref().take(limits::ALERT_NAMED).collect();
+    let more = texts.count();
+    named.extend((more > 0).then(|| format!("and {more} more")));
+    (!named.is_empty()).then(|| named.join("; "))
+}

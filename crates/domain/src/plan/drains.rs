@@ -1,0 +1,121 @@
+//! Drains: how many instances move off a node at a time, and why a drain does not finish.
+//!
+//! A move lasts from the placement of a replacement until the old instance leaves the routes. A process has one move at
+//! a time. One that stops first (`recreate`, `unique`) counts as one move while it stops. Deploys are not limited.
+
+use super::{
+    Observed,
+    explain::{placing_text, replica_text},
+    fresh,
+    survey::{Group, Mode, Replica, Survey},
+};
+use crate::{
+    nodes::NodeHealth,
+    state::{InstanceState, NodeState, State},
+};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{EnvId, Name, NodeId, Timestamp, limits, manifest::Strategy};
+
+/// The progress of a drain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Drain {
+    /// Instances that have not stopped yet.
+    pub left: u32,
+    /// Why it is stuck; empty if it is not.
+    pub stuck: Vec<String>,
+}
+
+/// The progress of a node's drain; none if it is not draining.
+pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> Option<Drain> {
+    let node = state.nodes.get(&id).filter(|node| node.state == NodeState::Draining)?;
+    let held = || state.instances_on(id).filter(|(_, instance)| instance.holds_memory());
+    let left = held().count() as u32;
+    if left > 0 && (node.health == NodeHealth::Offline || !fresh(observed.agent(id), now)) {
+        let why =
+            "its agent is silent and cannot stop instances; if the host is gone, disable and remove the node";
+        return Some(Drain { left, stuck: vec![why.to_owned()] });
+    }
+    let mut stuck = Vec::new();
+    for env in held().map(|(_, instance)| instance.env).collect::<BTreeSet<EnvId>>() {
+        let Some(survey) = Survey::new(state, env, observed, now) else { continue };
+        stuck.extend(survey.groups.iter().filter_map(|(name, group)| {
+            Some(format!("{} {name}: {}", state.env_label(env), obstacle(&survey, name, group, id)?))
+        }));
+        if stuck.len() >= limits::DRAIN_REASONS {
+            break;
+        }
+    }
+    stuck.truncate(limits::DRAIN_REASONS);
+    Some(Drain { left, stuck })
+}
+
+/// Why the instances of a process do not leave a node.
+fn obstacle(survey: &Survey<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
+    let is_late = |since: Timestamp| survey.now >= since.plus(limits::DRAIN_STUCK);
+    let is_here = |replica: &&Replica<'_>| replica.instance.node == node;
+    let mut leaving = group.draining.iter().filter(is_here);
+    if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(survey.open_wait(it.instance)))) {
+        return Some(replica_text(survey, late));
+    }
+    group.old.iter().find(is_here)?;
+    if matches!(survey.mode, Mode::Idle) {
+        return Some(
+            "its first deploy failed, so nothing replaces it; apply again, or disable the node".to_owned(),
+        );
+    }
+    let is_failing = |it: &&Replica<'_>| it.instance.reason.is_some() || is_late(it.instance.since);
+    let failing = group.keep.iter().filter(|it| !it.available).find(is_failing);
+    placing_text(survey, name, group)
+        .or_else(|| Some(format!("waits for {}", replica_text(survey, failing?))))
+}
+
+/// The moves under way on draining nodes: those in the state, and those that were planned since.
+#[derive(Default)]
+pub(super) struct Moves(BTreeMap<NodeId, u32>);
+
+impl Moves {
+    /// A draining node of the group that has as many moves as it may.
+    pub(super) fn at_limit(&mut self, survey: &Survey<'_>, group: &Group<'_>) -> Option<NodeId> {
+        let state = survey.state;
+        sources(survey, group).into_iter().find(|id| *self.on(state, *id) >= state.nodes[id].drain_parallel)
+    }
+
+    /// Counts a move of the group.
+    pub(super) fn begin(&mut self, survey: &Survey<'_>, group: &Group<'_>) {
+        sources(survey, group).into_iter().for_each(|id| *self.on(survey.state, id) += 1);
+    }
+
+    fn on(&mut self, state: &State, node: NodeId) -> &mut u32 {
+        self.0.entry(node).or_insert_with(|| under_way(state, node))
+    }
+}
+
+/// The draining nodes that a move of the group counts against.
+fn sources(survey: &Survey<'_>, group: &Group<'_>) -> BTreeSet<NodeId> {
+    let is_limited = |id: &NodeId| {
+        matches!(survey.mode, Mode::Steady(_))
+            && survey.state.nodes.get(id).is_some_and(|node| node.state == NodeState::Draining)
+    };
+    group.old.iter().map(|replica| replica.instance.node).filter(is_limited).collect()
+}
+
+fn under_way(state: &State, node: NodeId) -> u32 {
+    let is_reachable = |id| state.nodes.get(&id).is_some_and(|node| node.health == NodeHealth::Reachable);
+    let mut moving = BTreeSet::new();
+    for (_, instance) in state.instances_on(node) {
+        let Some(env) = state.envs.get(&instance.env).filter(|env| env.rolling.is_none()) else { continue };
+        let has_replacement = || {
+            let own = state.instances_of(instance.env).filter(|(_, it)| it.process == instance.process);
+            let live = own.filter(|(_, it)| it.is_live() && is_reachable(it.node)).count();
+            state.wanted(env).get(&instance.process).is_some_and(|wanted| live > *wanted as usize)
+        };
+        let is_moving = match state.strategy(env) == Strategy::Recreate || state.is_unique(instance) {
+            true => instance.state == InstanceState::Draining,
+            false => instance.is_live() && has_replacement(),
+        };
+        if is_moving {
+            moving.insert((instance.env, &instance.process));
+        }
+    }
+    moving.len() as u32
+}

@@ -1,0 +1,119 @@
+//! Explains placement node by node, with the planner's own ranking. It describes the present: why an instance was put
+//! on a node at the time is not stored.
+
+use super::{
+    Difference, Observed, Severity,
+    drains::Moves,
+    placement::{Ask, Fleet},
+    rollout::{ask, short},
+    spare_host::shortfalls,
+    survey::{Group, Survey},
+};
+use crate::state::{Node, State};
+use std::collections::BTreeMap;
+use types::{EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL, labels_text, limits};
+
+/// One node as a place for one process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// The process.
+    pub process: Name,
+    /// The node.
+    pub node: Name,
+    /// The live instances of the process on the node.
+    pub instances: Vec<InstanceId>,
+    /// How the node matches the rules, and why it can or cannot take another instance.
+    pub why: String,
+}
+
+/// For each process the nodes that run it, then those that could, then the others; at most
+/// [`limits::EXPLAINED_NODES`] of them.
+pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Candidate> {
+    let Some(survey) = Survey::new(state, env, observed, now) else { return Vec::new() };
+    let (fleet, mut rows) = (Fleet::new(state, observed, now), Vec::new());
+    for (name, group) in &survey.groups {
+        let Some(ask) = ask(&survey, name, 1) else { continue };
+        let mut running = BTreeMap::<NodeId, Vec<InstanceId>>::new();
+        for replica in group.keep.iter().chain(&group.old).chain(&group.stranded) {
+            running.entry(replica.instance.node).or_default().push(replica.id);
+        }
+        let mut verdicts: Vec<_> = fleet.verdicts(state, &ask).into_iter().zip(1..).collect();
+        verdicts.sort_by_key(|((id, _), _)| !running.contains_key(id));
+        for ((id, obstacle), choice) in verdicts.into_iter().take(limits::EXPLAINED_NODES) {
+            let node = &state.nodes[&id];
+            let mut why = matched(state, node, &ask);
+            why.push(obstacle.unwrap_or_else(|| {
+                let cpu = format!("{} of {} CPU allocated", node.cpu_used, node.capacity.cpu);
+                format!("choice {choice} for another instance: {} free, {cpu}", node.free())
+            }));
+            let instances = running.remove(&id).unwrap_or_default();
+            rows.push(Candidate {
+                process: name.clone(),
+                node: node.name.clone(),
+                instances,
+                why: why.join("; "),
+            });
+        }
+    }
+    rows
+}
+
+/// What the labels of a node mean for a process.
+fn matched(state: &State, node: &Node, ask: &Ask) -> Vec<String> {
+    let (rules, mut texts) = (&ask.rules, Vec::new());
+    if !rules.require.is_empty() && rules.allows(&node.labels) {
+        texts.push(format!("has the required {}", labels_text(&rules.require)));
+    }
+    match labels_text(rules.missing_preferred(&node.labels)) {
+        _ if rules.prefer.is_empty() => {}
+        missing if missing.is_empty() => {
+            texts.push(format!("has the preferred {}", labels_text(&rules.prefer)))
+        }
+        missing => texts.push(format!("lacks the preferred {missing}")),
+    }
+    if let Some(zone) = node.labels.get(ZONE_LABEL) {
+        let hosts = ask.kept.iter().filter_map(|id| state.nodes.get(id));
+        let there = hosts.filter(|host| host.labels.get(ZONE_LABEL) == Some(zone)).count();
+        texts.push(format!("zone {zone} has {there} of {}", ask.kept.len()));
+    }
+    texts
+}
+
+/// Why an old instance has to move, or has not begun to.
+pub(super) fn moving_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
+    if group.live() <= group.desired
+        && let Some(id) = Moves::default().at_limit(survey, group)
+    {
+        let node = &survey.state.nodes[&id];
+        return Some(format!(
+            "waits for its turn: the drain of {} moves {} at a time",
+            node.name, node.drain_parallel
+        ));
+    }
+    let rules = &survey.process(name)?.placement;
+    let replica = group.old.iter().find(|replica| survey.misplaced.contains(&replica.id))?;
+    let node = survey.state.nodes.get(&replica.instance.node)?;
+    let why = match rules.allows(&node.labels) {
+        true => "has another instance (one_per_host)".to_owned(),
+        false => format!("lacks the required {}", labels_text(rules.missing_required(&node.labels))),
+    };
+    Some(format!("{} has to leave {}, which {why}", short(replica.id), node.name))
+}
+
+/// Processes that ask for a spare host and have none.
+pub(super) fn spare_host_lines(survey: &Survey<'_>) -> Vec<Difference> {
+    let mut processes = survey.release.iter().flat_map(|release| release.manifest.processes.values());
+    if !processes.any(|process| process.placement.spare_host) {
+        return Vec::new();
+    }
+    let own = shortfalls(survey.state, None).into_iter().filter(|((env, _), _)| *env == survey.env_id);
+    own.map(|((_, name), shortfall)| Difference {
+        severity: Severity::Info,
+        subject: format!("spare host of {name}"),
+        desired: "room for the loss of one host".to_owned(),
+        actual: "not enough room".to_owned(),
+        why: format!("{shortfall}; add a node or free memory"),
+        since: survey.env.changed,
+    })
+    .collect()
+}

@@ -1,0 +1,89 @@
+//! Which running instances break a placement rule, and which go first so that the rest stay spread.
+
+use super::survey::{Group, Replica, Survey};
+use crate::state::{InstanceState, State};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+use types::{EnvId, InstanceId, Name, NodeId, ZONE_LABEL};
+
+impl State {
+    /// The live instances of an environment that break a hard rule of its target: their node lacks a required label, or
+    /// has a better instance of a process with `one_per_host`.
+    pub fn misplaced(&self, env: EnvId) -> BTreeSet<InstanceId> {
+        let mut misplaced = BTreeSet::new();
+        let target = self.envs.get(&env).and_then(|env| self.placed_for(env));
+        let Some((target, release)) = target.zip(self.release_of(target)) else { return misplaced };
+        for (name, process) in &release.manifest.processes {
+            let rules = &process.placement;
+            if rules.require.is_empty() && !rules.one_per_host {
+                continue;
+            }
+            let live = self.instances_of(env).filter(|(_, found)| found.is_live() && found.process == *name);
+            let mut best_first: Vec<_> = live.collect();
+            best_first.sort_by_cached_key(|(_, found)| {
+                let is_ready = found.state == InstanceState::Ready;
+                Reverse((self.is_as_of(found, target), is_ready, found.deploy == target))
+            });
+            let mut taken = BTreeSet::new();
+            for (id, found) in best_first {
+                let is_allowed = self.nodes.get(&found.node).is_none_or(|node| rules.allows(&node.labels));
+                if !is_allowed || (rules.one_per_host && !taken.insert(found.node)) {
+                    misplaced.insert(id);
+                }
+            }
+        }
+        misplaced
+    }
+}
+
+/// For each kept instance: the preferred labels that it lacks, and how many come before it in its zone and on its host.
+/// Scaling down removes the highest first.
+pub(super) fn crowding(
+    survey: &Survey<'_>,
+    name: &Name,
+    group: &Group<'_>,
+) -> BTreeMap<InstanceId, (usize, u32, u32)> {
+    fn next<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) -> u32 {
+        *counts.entry(key).and_modify(|count| *count += 1).or_default()
+    }
+    let (mut hosts, mut zones) = (BTreeMap::new(), BTreeMap::new());
+    let on_host =
+        |replica: &Replica<'_>| (next(&mut hosts, replica.instance.node), replica.id, replica.instance.node);
+    let mut order: Vec<(u32, InstanceId, NodeId)> = group.keep.iter().map(on_host).collect();
+    order.sort_unstable();
+    let rules = survey.process(name).map(|process| &process.placement);
+    let rank = |(on_host, id, node)| {
+        let labels = survey.state.nodes.get(&node).map(|node| &node.labels);
+        let misses = rules.zip(labels).map_or(0, |(rules, labels)| rules.missing_preferred(labels).count());
+        let zone = labels.and_then(|labels| labels.get(ZONE_LABEL));
+        (id, (misses, next(&mut zones, (misses, zone)), on_host))
+    };
+    order.into_iter().map(rank).collect()
+}
+
+/// The order in which old instances make way.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Turn {
+    /// Its host has no new instance, and no room for one while this one runs.
+    Blocking,
+    /// A new instance runs on its host.
+    Doubled,
+    Other,
+}
+
+/// When an old instance makes way.
+pub(super) fn turn(survey: &Survey<'_>, group: &Group<'_>, old: &Replica<'_>) -> Turn {
+    if group.keep.iter().any(|kept| kept.instance.node == old.instance.node) {
+        return Turn::Doubled;
+    }
+    match survey.state.nodes.get(&old.instance.node).zip(survey.process(&old.instance.process)) {
+        Some((node, new))
+            if node.takes_instances() && new.placement.allows(&node.labels) && node.free() < new.memory =>
+        {
+            Turn::Blocking
+        }
+        _ => Turn::Other,
+    }
+}

@@ -1,0 +1,281 @@
+//! What the scheduler remembers across leaders: confirmed losses, recent moves, and raised alerts.
+//!
+//! ```text
+//!   reachable ── lease over ──▶ offline ── an operator confirms ──▶ lost
+//!       ▲                          │                                 │
+//!       └──────────── the node renews its lease ◀────────────────────┘
+//! ```
+//! Invariant `unique_runs_once`: no instance is placed while another one of its process may run, if either is declared
+//! `unique`. An instance may run until its agent reports that it stopped, or its node is confirmed lost or removed.
+
+use crate::{
+    confirmation::{Confirmed, Content},
+    decide::{Decision, conflict, done, missing},
+    event::{Envelope, Event, Subject},
+    nodes::{NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING},
+    rejection::Rejection,
+    state::{Instance, Release, State},
+};
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use types::{DurationMs, EnvId, EventId, InstanceId, Name, NodeId, Timestamp, limits};
+
+/// Moves are counted in intervals of this length.
+const MINUTE_MS: u64 = 60_000;
+
+/// A condition of the cluster that notification channels report. Stored: a new one is added at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Alert {
+    /// Most nodes are silent at once, so nothing is moved.
+    Suspicion,
+    /// The limit of moves per hour is reached.
+    MoveLimit,
+    /// A reconciler hung or panicked.
+    Restarted,
+    /// An edge is silent, and its node is not.
+    EdgeDown,
+    /// Nodes that renew their leases cannot reach each other.
+    Partition,
+    /// A drain cannot go on.
+    DrainStuck,
+}
+
+impl Alert {
+    /// The name that channels subscribe to.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Suspicion => "scheduler.suspicion",
+            Self::MoveLimit => "scheduler.move_limit",
+            Self::Restarted => "scheduler.restarted",
+            Self::EdgeDown => "edge.down",
+            Self::Partition => "overlay.partition",
+            Self::DrainStuck => "drain.stuck",
+        }
+    }
+}
+
+/// Events of the scheduler. Stored: see [`crate::Event`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
+pub enum SchedulerEvent {
+    /// An operator confirmed that an offline node runs nothing. It holds until the node renews its lease.
+    LossConfirmed { node: NodeId, confirmed: Confirmed },
+    /// A condition began.
+    AlertRaised { alert: Alert, text: String },
+    /// It ended.
+    AlertCleared { alert: Alert },
+}
+
+impl SchedulerEvent {
+    /// Its stable name, and its aggregate.
+    pub(crate) const fn describe(&self) -> (&'static str, Subject) {
+        match self {
+            Self::LossConfirmed { node, .. } => ("node.loss_confirmed", Subject::Node(*node)),
+            Self::AlertRaised { .. } => ("alert.raised", Subject::Cluster),
+            Self::AlertCleared { .. } => ("alert.cleared", Subject::Cluster),
+        }
+    }
+}
+
+/// Commands of the scheduler.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
+pub enum SchedulerCommand {
+    /// From an operator: an offline node is switched off. `shown` is [`Content::of_removal`].
+    ConfirmLost { node: NodeId, shown: Content, confirmed: Confirmed },
+    /// From a reconciler: raises an alert, unless it is raised.
+    Raise { alert: Alert, text: String },
+    /// From a reconciler: clears an alert.
+    Clear { alert: Alert },
+}
+
+/// A raised alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Raised {
+    /// Since when.
+    pub at: Timestamp,
+    /// What was wrong then.
+    pub text: String,
+}
+
+/// The last loss whose instances an environment replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct LastLoss {
+    /// The event by which the node went offline.
+    offline: EventId,
+    /// When the first replacement was placed.
+    at: Timestamp,
+    /// Losses with less than [`limits::MOVE_WINDOW`] between them.
+    in_a_row: u32,
+}
+
+/// The state of the scheduler.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scheduler {
+    /// Offline nodes, with the event by which each went offline.
+    offline: OrdMap<NodeId, EventId>,
+    /// Those of them that an operator confirmed as lost.
+    lost: OrdSet<NodeId>,
+    /// Moves by the minute since 1970, for the last hour.
+    moves: OrdMap<u64, usize>,
+    last_losses: OrdMap<EnvId, LastLoss>,
+    /// The alerts that are raised.
+    pub alerts: OrdMap<Alert, Raised>,
+    /// When the last suspicion ended.
+    pub(crate) suspicion_ended: Option<Timestamp>,
+}
+
+impl Scheduler {
+    /// Whether an operator confirmed that this offline node runs nothing.
+    pub fn is_lost(&self, node: NodeId) -> bool {
+        self.lost.contains(&node)
+    }
+
+    /// Instances that were placed in the last hour while one of their process was on an offline node.
+    pub fn moves(&self, now: Timestamp) -> usize {
+        let minutes = minute(now.minus(limits::MOVE_WINDOW)) + 1..;
+        let past = self.moves.range(minutes).filter(|(at, _)| **at <= minute(now));
+        past.map(|(_, count)| count).sum()
+    }
+
+    /// Until when an environment waits before it replaces the instances of an offline node, because it has just
+    /// replaced those of an earlier loss.
+    pub(crate) fn backoff_until(&self, env: EnvId, node: NodeId, now: Timestamp) -> Option<Timestamp> {
+        // A time in the future is of a clock that was corrected since.
+        let last = self.last_losses.get(&env).filter(|last| last.at <= now)?;
+        let wait = limits::MOVE_BACKOFF_MIN.as_ms() << last.in_a_row.saturating_sub(1).min(16);
+        let until = last.at.plus(DurationMs::from_ms(wait).min(limits::MOVE_BACKOFF_MAX));
+        (*self.offline.get(&node)? > last.offline && now < until).then_some(until)
+    }
+
+    fn count_move(&mut self, env: EnvId, offline: EventId, now: Timestamp) {
+        let oldest = minute(now.minus(limits::MOVE_WINDOW));
+        self.moves = self.moves.range(oldest..=minute(now)).map(|(at, count)| (*at, *count)).collect();
+        *self.moves.entry(minute(now)).or_default() += 1;
+        let last = self.last_losses.get(&env);
+        if last.is_none_or(|last| offline > last.offline) {
+            let recent = last.filter(|last| now.since(last.at) < limits::MOVE_WINDOW);
+            let in_a_row = recent.map_or(1, |last| last.in_a_row.saturating_add(1));
+            self.last_losses.insert(env, LastLoss { offline, at: now, in_a_row });
+        }
+    }
+}
+
+const fn minute(at: Timestamp) -> u64 {
+    at.as_ms() / MINUTE_MS
+}
+
+impl State {
+    /// How many moves are allowed in an hour.
+    pub fn move_limit(&self) -> usize {
+        self.instances.len().max(limits::MOVES_PER_HOUR)
+    }
+
+    /// Whether a release declares this process `unique`.
+    pub(crate) fn declares_unique(release: Option<&Arc<Release>>, process: &Name) -> bool {
+        release.and_then(|release| release.manifest.processes.get(process)).is_some_and(|own| own.unique)
+    }
+
+    /// Whether an instance was declared `unique` by its own release.
+    pub fn is_unique(&self, instance: &Instance) -> bool {
+        Self::declares_unique(self.releases.get(&instance.release), &instance.process)
+    }
+
+    /// Whether an instance may run now, or start when its node returns.
+    pub(crate) fn may_run(&self, instance: &Instance) -> bool {
+        instance.is_live() || (instance.holds_memory() && !self.scheduler.is_lost(instance.node))
+    }
+
+    /// The instance beside which none of this process and release may be placed: `unique_runs_once`.
+    pub(crate) fn rival(&self, env: EnvId, release: &Arc<Release>, process: &Name) -> Option<InstanceId> {
+        // Instances are many and releases few.
+        let mut releases = self.envs.get(&env)?.releases.iter();
+        releases.find(|id| Self::declares_unique(self.releases.get(*id), process))?;
+        let is_unique = Self::declares_unique(Some(release), process);
+        let others = self.instances_of(env).filter(|(_, other)| other.process == *process);
+        let rivals = others.filter(|(_, other)| self.may_run(other) && (is_unique || self.is_unique(other)));
+        // One on an offline node takes longest.
+        rivals.max_by_key(|(_, other)| self.scheduler.offline.contains_key(&other.node)).map(|(id, _)| id)
+    }
+
+    /// Notes what an event means to the scheduler. Called before the event is applied.
+    pub(crate) fn apply_scheduler(&mut self, envelope: &Envelope) {
+        match &envelope.event {
+            Event::NodeHealthChanged { node, health: NodeHealth::Offline } => {
+                self.scheduler.offline.insert(*node, envelope.id);
+            }
+            Event::NodeHealthChanged { node, .. } | Event::NodeRemoved { node, .. } => {
+                self.scheduler.offline.remove(node);
+                self.scheduler.lost.remove(node);
+            }
+            Event::InstanceAllocated { env, process, .. } if !self.scheduler.offline.is_empty() => {
+                let own = self.instances_of(*env).filter(|(_, it)| it.process == *process && it.is_live());
+                let loss = own.filter_map(|(_, it)| self.scheduler.offline.get(&it.node).copied()).max();
+                if let Some(offline) = loss {
+                    self.scheduler.count_move(*env, offline, envelope.at);
+                }
+            }
+            Event::EnvironmentDeleted { env, .. } => {
+                self.scheduler.last_losses.remove(env);
+            }
+            Event::Scheduler(SchedulerEvent::LossConfirmed { node, .. }) => {
+                self.scheduler.lost.insert(*node);
+            }
+            Event::Scheduler(SchedulerEvent::AlertRaised { alert, text }) => {
+                self.scheduler.alerts.insert(*alert, Raised { at: envelope.at, text: text.clone() });
+            }
+            Event::Scheduler(SchedulerEvent::AlertCleared { alert }) => {
+                self.scheduler.alerts.remove(alert);
+                if *alert == Alert::Suspicion {
+                    self.scheduler.suspicion_ended = Some(envelope.at);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Decides a command of the scheduler.
+pub(crate) fn decide(state: &State, command: &SchedulerCommand) -> Result<Decision, Rejection> {
+    if state.format < 4 {
+        return Err(Rejection::NotUpgraded);
+    }
+    let is_raised = |alert| state.scheduler.alerts.contains_key(alert);
+    let event = match command {
+        SchedulerCommand::ConfirmLost { node, shown, confirmed } => {
+            return confirm_lost(state, *node, shown, confirmed);
+        }
+        SchedulerCommand::Raise { alert, text } if !is_raised(alert) => {
+            let text = text.chars().take(limits::DETAIL_CHARS).collect();
+            SchedulerEvent::AlertRaised { alert: *alert, text }
+        }
+        SchedulerCommand::Clear { alert } if is_raised(alert) => {
+            SchedulerEvent::AlertCleared { alert: *alert }
+        }
+        SchedulerCommand::Raise { .. } | SchedulerCommand::Clear { .. } => return Ok(Decision::default()),
+    };
+    Ok(done(vec![Event::Scheduler(event)], "noted"))
+}
+
+fn confirm_lost(
+    state: &State,
+    id: NodeId,
+    shown: &Content,
+    confirmed: &Confirmed,
+) -> Result<Decision, Rejection> {
+    let node = state.nodes.get(&id).ok_or_else(|| missing(format!("node {id}")))?;
+    confirmed.check()?;
+    Content::of_removal(state, id).unchanged_since(shown)?;
+    let what = format!("node {}", node.name);
+    if node.health != NodeHealth::Offline {
+        return Err(conflict(what, "not offline", "be confirmed as lost"));
+    }
+    if !confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING) {
+        return Err(conflict(what, "offline", "count as lost until you confirm that it is off"));
+    }
+    let event = SchedulerEvent::LossConfirmed { node: id, confirmed: confirmed.clone() };
+    Ok(done(vec![Event::Scheduler(event)], format!("{what} is confirmed as lost")).with_node(id))
+}

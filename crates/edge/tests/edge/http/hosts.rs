@@ -1,0 +1,228 @@
+//! Hosts that stop answering. Each test moves its thread into a network namespace of its own; the other hosts share a
+//! second one, where nftables drops their packets.
+
+use super::*;
+use std::{
+    fs::File,
+    io::Write as _,
+    net::SocketAddr,
+    os::fd::AsRawFd,
+    process::{Command, Stdio},
+    time::Duration,
+};
+use types::manifest::HttpVersion;
+
+/// The namespaces of the edge and of the hosts `fd00:1::/64` and `fd00:2::/64`.
+struct Network {
+    near: File,
+    far: File,
+}
+
+fn run(program: &str, arguments: &[&str], input: &str) -> String {
+    let mut command = Command::new(program);
+    let mut child =
+        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect(program);
+    child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("written");
+    let output = child.wait_with_output().expect("it ends");
+    assert!(output.status.success(), "{program} {arguments:?}: {input}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn enter(namespace: &File) {
+    // SAFETY: the descriptor is open, and only this thread is moved.
+    assert_eq!(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) }, 0);
+}
+
+impl Network {
+    fn new() -> Self {
+        let [far, near] = [(); 2].map(|()| {
+            // SAFETY: only the network namespace of this thread changes.
+            assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0, "tests run as root");
+            File::open("/proc/thread-self/ns/net").expect("a namespace")
+        });
+        let path = format!("/proc/{}/fd/{}", std::process::id(), far.as_raw_fd());
+        // Neighbours are fixed: as through WireGuard, no error comes back for a dropped packet.
+        let near_side = format!(
+            "link set lo up
+             link add hfw0 address 02:00:00:00:00:01 type veth peer name eth0 address 02:00:00:00:00:02 netns {path}
+             address add fd00:9::1/128 dev hfw0 nodad
+             link set hfw0 up\n"
+        );
+        let far_side = "link set lo up
+             link set eth0 up
+             address add fd00:1::1/128 dev eth0 nodad
+             address add fd00:1::7/128 dev eth0 nodad
+             address add fd00:2::1/128 dev eth0 nodad
+             address add fd00:2::7/128 dev eth0 nodad
+             neighbour replace fe80::1 lladdr 02:00:00:00:00:01 dev eth0
+             route add fd00:9::/64 via fe80::1 dev eth0\n";
+        let routes = "neighbour replace fe80::2 lladdr 02:00:00:00:00:02 dev hfw0
+             route add fd00:1::/64 via fe80::2 dev hfw0
+             route add fd00:2::/64 via fe80::2 dev hfw0\n";
+        let network = Self { near, far };
+        run("ip", &["-batch", "-"], &near_side);
+        network.afar(|| run("ip", &["-batch", "-"], far_side));
+        run("ip", &["-batch", "-"], routes);
+        network
+    }
+
+    fn afar<T>(&self, act: impl FnOnce() -> T) -> T {
+        enter(&self.far);
+        let result = act();
+        enter(&self.near);
+        result
+    }
+
+    /// Replaces the rules for packets that arrive at the hosts.
+    fn filter(&self, rules: &str) {
+        let chain = format!("chain in {{ type filter hook input priority 0;\n{rules}\n}}");
+        self.afar(|| run("nft", &["-f", "-"], &format!("flush ruleset\ntable ip6 cut {{\n{chain}\n}}\n")));
+    }
+
+    /// Waits until the rule with a counter has seen so many packets.
+    async fn count_to(&self, least: u64) {
+        let count = || {
+            let listed = self.afar(|| run("nft", &["list", "ruleset"], ""));
+            listed.split("counter packets ").nth(1)?.split(' ').next()?.parse::<u64>().ok()
+        };
+        soon(async {
+            while count().expect("a counter") < least {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        })
+        .await;
+    }
+
+    /// An app on a host. It answers with the number of its host; the response to `/stream` never ends.
+    fn app(&self, host: u128) -> Backend {
+        let bound = self.afar(|| std::net::TcpListener::bind(format!("[fd00:{host}::7]:80"))).expect("bound");
+        bound.set_nonblocking(true).expect("a socket");
+        let listener = TcpListener::from_std(bound).expect("a runtime");
+        let backend = Backend::new(instance(host), env(1), listener.local_addr().expect("bound"));
+        let respond = move |request: Request<Incoming>| async move {
+            let body = match request.uri().path() {
+                "/stream" => http_body_util::StreamBody::new(futures_util::stream::pending()).boxed(),
+                _ => full(format!("host {host}")),
+            };
+            Ok::<Response<Body>, Infallible>(Response::new(body))
+        };
+        tokio::spawn(async move {
+            loop {
+                let io = TokioIo::new(listener.accept().await.expect("it listens").0);
+                let builder = auto::Builder::new(TokioExecutor::new());
+                tokio::spawn(builder.serve_connection(io, service_fn(respond)).into_owned());
+            }
+        });
+        backend
+    }
+}
+
+/// `None` until the host is probed.
+fn is_silent(site: &Site, host: u8) -> Option<bool> {
+    let line = format!("holdfast_edge_host_silent{{address=\"fd00:{host}::1\"}} ");
+    site.edge.handle.metrics().lines().find_map(|each| Some(each.strip_prefix(&line)? == "1"))
+}
+
+async fn get(site: &Site, name: &str) -> String {
+    Client::new(&site.edge, name, "h2").await.get(&format!("{name}/")).await.text
+}
+
+/// A request through a TCP route.
+async fn relayed(address: SocketAddr, path: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.expect("the edge accepts");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: app\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.expect("written");
+    soon(read_head(&mut stream)).await.expect("a response");
+    stream
+}
+
+#[tokio::test]
+async fn a_silent_host_is_avoided_and_taken_back_when_it_answers() {
+    let network = Network::new();
+    let (doomed, other) = (network.app(1), network.app(2));
+    let http2 = |number, backend: &Backend| Backend {
+        instance: instance(number),
+        version: HttpVersion::Http2,
+        ..backend.clone()
+    };
+    let (both, only) = (loopback(5001), loopback(5002));
+    let routes = vec![
+        route(HOST, &[&doomed, &other]),
+        route("b.shop.test", &[&http2(3, &doomed), &http2(4, &other)]),
+        route("only.shop.test", &[&doomed]),
+        tcp_route(env(1), both.port(), vec![doomed.clone(), other.clone()]),
+        tcp_route(env(1), only.port(), vec![doomed.clone()]),
+    ];
+    // Nothing is rescued by a timeout.
+    let site = Site::with(routes, |config| config.connect_wait = 10 * PATIENCE).await;
+    until("both hosts answer", || [1, 2].map(|host| is_silent(&site, host)) == [Some(false); 2]).await;
+    let mut client = Client::new(&site.edge, "only.shop.test", "h2").await;
+    let request = Request::get("https://only.shop.test/stream").body(full("")).expect("a request");
+    let download = client.send(request).await.expect("a response").into_body();
+    let mut relay = relayed(only, "/stream").await;
+    for name in [HOST, "b.shop.test"] {
+        assert_eq!([get(&site, name).await, get(&site, name).await], ["host 1", "host 2"]);
+    }
+
+    network.filter("ip6 daddr fd00:1::/64 drop");
+    // One of each pair goes to the dead host: on a kept connection, on a shared one, on a new one.
+    let requests = [HOST, HOST, "b.shop.test", "b.shop.test"].map(|name| get(&site, name));
+    let connections = [(); 2].map(|()| async { read_all(&mut relayed(both, "/").await).await });
+    let (requests, connections) =
+        tokio::join!(futures_util::future::join_all(requests), futures_util::future::join_all(connections));
+    assert_eq!([requests, connections].concat(), ["host 2"; 6]);
+    assert!(soon(download.collect()).await.is_err(), "a truncated response is an error");
+    let end = soon(relay.read_to_end(&mut Vec::new())).await;
+    assert_eq!(end.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
+    assert_eq!([1, 2].map(|host| is_silent(&site, host)), [Some(true), Some(false)]);
+    for _ in 0..4 {
+        assert_eq!(get(&site, HOST).await, "host 2");
+    }
+    assert_eq!(site.edge.metric("holdfast_edge_backend_ejections_total"), 0, "no connect has timed out");
+
+    network.filter("");
+    until("the host is taken back", || is_silent(&site, 1) == Some(false)).await;
+    for name in [HOST, "b.shop.test"] {
+        assert_ne!(get(&site, name).await, get(&site, name).await, "both hosts serve");
+    }
+    assert_eq!(site.edge.metric("holdfast_edge_host_ejections_total"), 1);
+}
+
+#[tokio::test]
+async fn a_request_that_a_silent_host_may_have_processed_is_not_repeated() {
+    let network = Network::new();
+    let (doomed, other) = (network.app(1), network.app(2));
+    let site = Site::new(vec![route(HOST, &[&doomed, &other])]).await;
+    until("both hosts answer", || [1, 2].map(|host| is_silent(&site, host)) == [Some(false); 2]).await;
+    // The host dies when the first data is on its way.
+    network.filter("ip6 daddr fd00:1::7 tcp flags & psh == psh counter drop");
+    let [mut client, _] = site.clients().await;
+    let dies = async {
+        network.count_to(1).await;
+        network.filter("ip6 daddr fd00:1::/64 drop");
+    };
+    let (posted, ()) = tokio::join!(client.ask(Request::post("https://a.shop.test/"), full("data")), dies);
+    assert_eq!(posted.status, 502, "{posted:?}");
+    assert_eq!(site.edge.of("backend_opened_total", other.instance), 0);
+}
+
+#[tokio::test]
+async fn a_host_that_is_alive_goes_on_serving() {
+    let network = Network::new();
+    let site = Site::new(vec![route(HOST, &[&network.app(1)])]).await;
+    until("the host answers", || is_silent(&site, 1) == Some(false)).await;
+    assert_eq!(get(&site, HOST).await, "host 1");
+    // Two probes are lost, and the edge, which runs on this thread, is stalled after the first.
+    network.filter("tcp dport 9 counter\ntcp dport 9 numgen inc mod 1000000 < 2 drop");
+    network.count_to(1).await;
+    std::thread::sleep(Duration::from_secs(2));
+    network.count_to(8).await;
+    // A firewall protects the host itself.
+    network.filter("ip6 daddr fd00:1::1 counter drop");
+    network.count_to(12).await;
+    assert_eq!(site.edge.metric("holdfast_edge_host_ejections_total"), 0);
+    // No probe arrives at all, and no other host is left.
+    network.filter("tcp dport 9 drop");
+    until("the host is ejected", || is_silent(&site, 1) == Some(true)).await;
+    assert_eq!(get(&site, HOST).await, "host 1");
+}

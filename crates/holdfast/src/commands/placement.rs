@@ -1,0 +1,64 @@
+//! `nodes label` and `nodes drain --wait`
+
+use super::follow;
+use crate::{context::Context, failure::Failure, output::Progress};
+use api::{Code, NodeSettings, routes};
+use tokio::time::Instant;
+use types::{LabelValue, Name, ParseError, limits};
+
+/// A label to set, or without a value to remove.
+pub type LabelChange = (Name, Option<LabelValue>);
+
+/// Parses `NAME=VALUE` or `NAME-`.
+pub fn label_change(text: &str) -> Result<LabelChange, ParseError> {
+    match text.strip_suffix('-').filter(|name| !name.contains('=')) {
+        Some(name) => Ok((name.parse()?, None)),
+        None => types::parse_label(text).map(|(name, value)| (name, Some(value))),
+    }
+}
+
+/// The request for these changes.
+pub fn settings(changes: Vec<LabelChange>) -> NodeSettings {
+    let mut settings = NodeSettings::default();
+    for change in changes {
+        match change {
+            (name, Some(value)) => drop(settings.labels.insert(name, value)),
+            (name, None) => settings.remove_labels.push(name),
+        }
+    }
+    settings
+}
+
+/// Drains a node and waits until it has no instances.
+pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure> {
+    let done = context.write(routes::NODE_DRAIN, &[&node], &()).await?;
+    follow::print_receipt(context, done).await?;
+    let (deadline, mut progress) = (context.deadline(limits::WAIT_DEFAULT), Progress::new(context.form));
+    loop {
+        let status = match context.rows_with(routes::NODES, &[], &[("consistency", "leader")]).await {
+            Ok(rows) => {
+                let row =
+                    rows.into_iter().find(|row| row.name.as_str() == node || row.id.to_string() == node);
+                let Some(drain) = row.and_then(|row| row.drain) else {
+                    let what = format!("node {node} is no longer draining");
+                    return Err(Failure::new(Code::Conflict, what, "holdfast nodes"));
+                };
+                if drain.left == 0 {
+                    progress.clear();
+                    context.form.note(&format!("{node}: {drain}"));
+                    return Ok(());
+                }
+                drain.to_string()
+            }
+            // The drain goes on while the leader changes.
+            Err(_) => "its progress cannot be read now".to_owned(),
+        };
+        progress.show(&format!("{node}: {status}"));
+        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+            let what =
+                format!("node {node} is not empty within the time given, and the drain goes on: {status}");
+            return Err(Failure::new(Code::StillGoing, what, "holdfast nodes"));
+        }
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    }
+}

@@ -1,0 +1,242 @@
+//! `holdfast join`: makes this machine a node, and runs its agent and its edge.
+//!
+//! By default it hands them to systemd ([`service`]), whose unit runs this command again with `--foreground`.
+//!
+//! Invariants:
+//! - it can be killed at any point and run again ([`enrol`]).
+//! - the join token is written to no file, and no process that stays has it in its arguments or its environment.
+
+mod enrol;
+mod ready;
+mod service;
+
+use super::{
+    agent::require_root,
+    child::{FirstStart, Supervised},
+    identity::{Identity, pinned_servers},
+    machine::{IDENTITY_FILE, Machine, role_name},
+    options::{CommonArgs, EgressArgs, InstancesArgs, PublicArgs, RoutingArgs},
+    overlay::OverlayArgs,
+    process, sd_notify,
+};
+use crate::{
+    args::Global,
+    context::{pinned, servers},
+    failure::Failure,
+    files, output,
+};
+use api::Code;
+use clap::{ArgMatches, Args};
+use std::{ffi::OsString, net::SocketAddr, os::unix::process::CommandExt as _, path::Path, process::Command};
+use types::{ByteSize, LabelValue, Name, limits, plan::NodeRole};
+
+/// The variable that can hold the token.
+const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
+/// The maximum size of a token on standard input.
+const TOKEN_BYTES: u64 = 1 << 10;
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "--token takes the join token that `holdfast nodes join-token` printed, or - for standard \
+    input. Only the first run needs it. Name, roles, labels and capacity are set by that run."
+)]
+pub struct JoinArgs {
+    /// The URL of a server, as in https://10.0.0.1:7070 [default: the one that this machine has joined]
+    #[arg(value_name = "SERVER")]
+    pub url: Option<String>,
+    #[command(flatten)]
+    pub common: CommonArgs,
+    /// The name of this node [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<Name>,
+    /// What this machine runs [default: agent,edge]
+    #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = role)]
+    pub roles: Vec<NodeRole>,
+    /// A label for placement, as in disk=ssd; can be repeated
+    #[arg(long = "label", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = types::parse_label)]
+    pub labels: Vec<(Name, LabelValue)>,
+    /// The zone of this machine: instances are spread over zones
+    #[arg(long, value_name = "ZONE")]
+    pub zone: Option<LabelValue>,
+    /// Memory for other programs of this machine, as in 2Gi, which instances do not get
+    #[arg(long, value_name = "SIZE", conflicts_with = "memory")]
+    pub reserve_memory: Option<ByteSize>,
+    /// The memory for instances, as in 4Gi [default: all that the system does not need]
+    #[arg(long, value_name = "SIZE")]
+    pub memory: Option<ByteSize>,
+    /// Run agent and edge until this command is stopped, instead of as a service of systemd
+    #[arg(long)]
+    pub foreground: bool,
+    #[command(flatten)]
+    pub routing: RoutingArgs,
+    #[command(flatten)]
+    pub public: PublicArgs,
+    /// The address that serves the metrics of the agent
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7073")]
+    pub agent_metrics: SocketAddr,
+    #[command(flatten)]
+    pub instances: InstancesArgs,
+    #[command(flatten)]
+    pub egress: EgressArgs,
+    #[command(flatten)]
+    pub overlay: OverlayArgs,
+}
+
+fn role(text: &str) -> Result<NodeRole, &'static str> {
+    let known = [NodeRole::Agent, NodeRole::Edge].into_iter().find(|role| role_name(*role) == text);
+    known.ok_or("the roles are agent and edge")
+}
+
+/// One run of `join`.
+struct Join<'a> {
+    args: JoinArgs,
+    global: &'a Global,
+    machine: Machine,
+    token: Option<String>,
+    /// The identity of a machine that has joined before.
+    known: Option<Identity>,
+}
+
+/// Joins, and with `--foreground` runs the roles until it is stopped.
+pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result<(), Failure> {
+    let given = command_line.subcommand_matches("join").expect("it is this command").clone();
+    let data_dir = match args.foreground {
+        true => args.common.data_dir.clone(),
+        false => service::prepare(&given, &args.common.data_dir)?,
+    };
+    let data_dir = process::data_dir(&data_dir)?;
+    let known = Identity::load(&data_dir.join(IDENTITY_FILE))?;
+    let roles = roles(&args.roles, known.as_ref())?;
+    if roles.contains(&NodeRole::Agent) {
+        require_root()?;
+    }
+    let (routing, agent_metrics) = (args.routing.clone(), args.agent_metrics);
+    let machine = Machine { data_dir, roles, routing, agent_metrics, given };
+    let join = Join { token: token(global)?, args, global, machine, known };
+    match join.args.foreground {
+        true => join.machine.supervise("join", async |children| join.in_foreground(children).await),
+        false => rt::block_on(&process::single_thread()?, service::join(&join)),
+    }
+}
+
+/// The roles to run, the edge last.
+fn roles(given: &[NodeRole], known: Option<&Identity>) -> Result<Vec<NodeRole>, Failure> {
+    let enrolled = known.map_or(&[][..], |identity| identity.roles.as_slice());
+    let wanted = if given.is_empty() { enrolled } else { given };
+    if let Some(new) = wanted.iter().find(|role| !enrolled.is_empty() && !enrolled.contains(role)) {
+        let what = format!("this machine has joined without the role {}", role_name(*new));
+        return Err(Failure::usage(what, "the same command without --roles"));
+    }
+    let all = [NodeRole::Agent, NodeRole::Edge];
+    Ok(all.into_iter().filter(|role| wanted.is_empty() || wanted.contains(role)).collect())
+}
+
+fn token(global: &Global) -> Result<Option<String>, Failure> {
+    let token = match global.token.as_deref() {
+        Some("-") => Some(files::read_text(Path::new("-"), TOKEN_BYTES).map_err(|error| {
+            Failure::local(format!("cannot read the token from standard input: {error}"))
+        })?),
+        token => token.map(str::to_owned),
+    };
+    Ok(token.map(|token| token.trim().to_owned()))
+}
+
+impl Join<'_> {
+    /// The servers that the command line names.
+    fn named_servers(&self) -> Option<&str> {
+        self.args.url.as_deref().or(self.global.server.as_deref())
+    }
+
+    /// The stored identity with the servers that are named now, if this machine has joined before.
+    fn joined(&self) -> Result<Option<Identity>, Failure> {
+        let Some(mut identity) = self.known.clone() else { return Ok(None) };
+        if let Some(token) = &self.token {
+            let pin = token.rsplit_once('.').map(|(_, pin)| pin);
+            if pin.is_some_and(|pin| identity.server.contains('#') && !identity.server.contains(pin)) {
+                let (old, file) = (&identity.server, self.machine.identity());
+                let what =
+                    format!("this machine is a node of another cluster, at {old}: see {}", file.display());
+                let next = "disable and remove the node there, then the same command with --data-dir NEW";
+                return Err(Failure::new(Code::Conflict, what, next));
+            }
+            output::note(&format!("this machine is node {} already; the token is not used", identity.node));
+        }
+        if let Some(named) = self.named_servers() {
+            // All servers of a cluster have the same fingerprint.
+            let pin = identity.server.split(',').find_map(|server| server.split_once('#'));
+            let (_, named) = pinned_servers(&format!(".{}", pin.map_or("", |(_, pin)| pin)), named);
+            identity.server = pinned(&named.join(","), &servers(&identity.server)).join(",");
+        }
+        Ok(Some(identity))
+    }
+
+    async fn in_foreground(&self, children: &mut Vec<Supervised>) -> Result<(), Failure> {
+        let identity = match self.joined()? {
+            Some(identity) => identity,
+            None => {
+                self.machine.check_programs()?;
+                self.machine.check_ports(&[])?;
+                enrol::run(self).await?
+            }
+        };
+        forget_token()?;
+        for spec in self.machine.node_roles(&identity.server) {
+            children.push(Supervised::start(spec, FirstStart::Retried)?);
+        }
+        // Deployed apps need no server, so the service has started without one.
+        sd_notify::ready("running; apps keep running when this service stops");
+        let report = async {
+            match ready::wait(&identity, &self.machine.data_dir, limits::JOIN_READY).await {
+                Ok(node) => output::notes(&ready::text(&node)),
+                Err(failure) => tracing::warn!("{}; deployed apps need no server", failure.problem.detail),
+            }
+            Ok(())
+        };
+        tokio::try_join!(report, keep_running(children)).map(drop)
+    }
+}
+
+async fn keep_running(children: &mut [Supervised]) -> Result<(), Failure> {
+    loop {
+        children.iter_mut().try_for_each(Supervised::poll)?;
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    }
+}
+
+/// Replaces this process by itself without the token, which `ps` would show and children would inherit. Returns if
+/// there is none.
+fn forget_token() -> Result<(), Failure> {
+    let given: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let kept = without_token(&given);
+    if kept.len() == given.len() && std::env::var_os(TOKEN_VARIABLE).is_none() {
+        return Ok(());
+    }
+    let error =
+        Command::new(process::EXECUTABLE).arg0("holdfast").args(kept).env_remove(TOKEN_VARIABLE).exec();
+    Err(Failure::cannot_start(format!("cannot restart: {error}"), Some("the same command without --token")))
+}
+
+fn without_token(arguments: &[OsString]) -> Vec<OsString> {
+    let (mut kept, mut rest) = (Vec::new(), arguments.iter());
+    while let Some(argument) = rest.next() {
+        if argument == "--token" {
+            rest.next();
+        } else if !argument.as_encoded_bytes().starts_with(b"--token=") {
+            kept.push(argument.clone());
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_spellings_of_the_token_are_removed() {
+        let line = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
+        for given in ["--token hf_1 join URL --zone a", "join URL --token=hf_1 --zone a"] {
+            assert_eq!(without_token(&line(given)), line("join URL --zone a"));
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Waits until the cluster sees a node as ready.
+
+use crate::{
+    context::servers,
+    failure::Failure,
+    roles::{identity::Identity, machine::role_name},
+};
+use api::{Client, Code, Link, NodeRow, routes};
+use std::{path::Path, time::Duration};
+use tokio::time::Instant;
+use types::{DurationMs, limits};
+
+/// Waits until all roles of the node send heartbeats, and then for up to [`limits::JOIN_LINKS`] until its links to other
+/// hosts are up. A host that is down keeps no other from joining.
+pub(super) async fn wait(
+    identity: &Identity,
+    data_dir: &Path,
+    within: DurationMs,
+) -> Result<NodeRow, Failure> {
+    let client = |server: &String| Client::new(server, Some(identity.credential.clone()));
+    let clients: Result<Vec<_>, _> = servers(&identity.server).iter().map(client).collect();
+    let (clients, mut links_by) = (clients.map_err(Failure::of_read)?, None);
+    let deadline = Instant::now() + Duration::from(within);
+    let mut why = "it has no server".to_owned();
+    for client in clients.iter().cycle() {
+        match client.read(routes::NODE_STATUS, &[]).await {
+            Ok(node) if node.silent_roles().next().is_some() => {
+                let silent: Vec<&str> = node.silent_roles().map(role_name).collect();
+                why = format!("no heartbeat of its {}", silent.join(" and "));
+            }
+            Ok(node) if node.is_offline() || node.state == "suspected" => {
+                why = format!("it is {}", node.state);
+            }
+            Ok(node) => {
+                let by = *links_by.get_or_insert(Instant::now() + Duration::from(limits::JOIN_LINKS));
+                // A link is listed once it was probed.
+                let is_linked = !node.links.is_empty() && node.links.iter().all(Link::is_up);
+                if is_linked || node.overlay_error.is_some() || Instant::now() >= by.min(deadline) {
+                    return Ok(node);
+                }
+            }
+            Err(error) if error.code() == Some(Code::Unauthenticated) => {
+                return Err(removed(identity, data_dir));
+            }
+            Err(error) => why = error.to_string(),
+        }
+        if Instant::now() >= deadline {
+            break;
+        }
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    }
+    let what = format!("this machine has joined, but is not ready after {within}: {why}");
+    Err(Failure::new(Code::Unavailable, what, "journalctl -u holdfast-node -n 20"))
+}
+
+fn removed(identity: &Identity, data_dir: &Path) -> Failure {
+    let what = format!("the cluster does not know node {} any more: it was removed", identity.node);
+    let next = format!("to join as a new node, stop this one and move {} away", data_dir.display());
+    Failure::new(Code::Unauthenticated, what, next)
+}
+
+/// The result for people.
+pub(super) fn text(node: &NodeRow) -> String {
+    let roles: Vec<&str> = node.roles.iter().copied().map(role_name).collect();
+    let state = if node.is_ready() { "ready" } else { node.apart.as_deref().unwrap_or(&node.state) };
+    let mut lines = vec![format!("node {} is {state}: {}", node.name, roles.join(", "))];
+    let down = |link: &Link| Some(format!("warning: link to {}: {}", link.peer, link.error.as_ref()?));
+    lines.extend(node.links.iter().filter_map(down));
+    lines.extend(node.overlay_error.iter().map(|why| format!("warning: no overlay: {why}")));
+    lines.join("\n")
+}

@@ -1,0 +1,60 @@
+//! The overlay network as a part of the roles `agent` and `edge`.
+
+use agent::{Overlay, OverlayConfig};
+use api::NodeClient;
+use clap::Args;
+use std::{
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    path::Path,
+    sync::Arc,
+};
+use tokio_util::sync::CancellationToken;
+use types::{NodeId, limits, plan::NodeRole};
+
+/// Options of the overlay network.
+#[derive(Clone, Debug, Args)]
+pub struct OverlayArgs {
+    /// The address at which other hosts reach this one [default: the address from which it reaches them]
+    #[arg(long, env = "HOLDFAST_ADVERTISE", value_name = "IP[:PORT]", value_parser = endpoint)]
+    pub advertise: Option<(IpAddr, Option<u16>)>,
+    /// The UDP port of the WireGuard tunnel between hosts
+    #[arg(long, value_name = "PORT", default_value_t = limits::OVERLAY_PORT)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    pub overlay_port: u16,
+}
+
+fn endpoint(text: &str) -> Result<(IpAddr, Option<u16>), &'static str> {
+    let with_port = text.parse::<SocketAddr>().map(|address| (address.ip(), Some(address.port())));
+    let parsed = with_port.or_else(|_| text.parse::<IpAddr>().map(|ip| (ip, None))).ok();
+    let is_reachable = |(ip, port): &(IpAddr, Option<u16>)| {
+        !(ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() || *port == Some(0))
+    };
+    parsed
+        .filter(is_reachable)
+        .ok_or("expected an address that other hosts can reach, as in 192.0.2.7 or 192.0.2.7:51820")
+}
+
+/// The directory of the overlay in the data directory of a role.
+const DIRECTORY: &str = "overlay";
+
+impl OverlayArgs {
+    /// Whether an agent runs the overlay. One with `--edge` is reached by routes of its operator, which a tunnel would
+    /// replace, perhaps with a blocked port. It enters the overlay only with `--advertise`, and then stays.
+    pub fn is_wanted(&self, edges: &[Ipv6Addr], data_dir: &Path) -> bool {
+        edges.is_empty() || self.advertise.is_some() || data_dir.join(DIRECTORY).exists()
+    }
+
+    /// Restores the tunnel from its stored plan, and maintains it in the background until `shutdown`.
+    pub async fn start(
+        &self,
+        (node, role): (NodeId, NodeRole),
+        data_dir: &Path,
+        client: Arc<NodeClient>,
+        shutdown: CancellationToken,
+    ) {
+        let port = self.overlay_port;
+        let advertise = self.advertise.map(|(ip, named)| SocketAddr::new(ip, named.unwrap_or(port)));
+        let config = OverlayConfig { directory: data_dir.join(DIRECTORY), node, role, port, advertise };
+        rt::spawn(Overlay::start(config, client).await.run(shutdown));
+    }
+}

@@ -1,0 +1,42 @@
+//! Checks of the pages as a whole.
+
+use crate::page::{Words, filled, folder, steps};
+use std::{fs, path::Path};
+
+#[test]
+fn words_are_filled_in_where_they_stand_alone() {
+    let words: Words<'_> = &[("NODE", "two"), ("DATA", "/d"), ("HOST:PORT", "h:1")];
+    assert_eq!(filled("x NODE --data-dir DATA DATA.older", words), "x two --data-dir /d /d.older");
+    assert_eq!(filled("NODES --peer HOST:PORT DATA/log METADATA", words), "NODES --peer h:1 /d/log METADATA");
+}
+
+/// Every page is walked by a test here, and every step of it: [`Page`] sees to the steps.
+#[test]
+fn every_page_is_walked() {
+    let walks = [
+        "audit.rs",
+        "certificates.rs",
+        "members.rs",
+        "majority.rs",
+        "disks.rs",
+        "restores.rs",
+        "hosts.rs",
+        "configuration.rs",
+        "../operators/scheduler.rs",
+        "../hosts/drain.rs",
+        "../hosts/edges.rs",
+        "../hosts/host_loss.rs",
+        "../hosts/partitions.rs",
+    ];
+    let folder_here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/runbooks");
+    let code: String = walks.map(|name| fs::read_to_string(folder_here.join(name)).expect("a walk")).concat();
+    for entry in fs::read_dir(folder()).expect("pages").flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let Some(name) = name.strip_suffix(".md").filter(|name| *name != "README") else { continue };
+        assert!(code.contains(&format!("Page::read(\"{name}\")")), "{name} is walked by no test");
+        let text = fs::read_to_string(entry.path()).expect("text");
+        assert!(!steps(&text).is_empty(), "{name} has no command");
+        let index = fs::read_to_string(folder().join("README.md")).expect("an index");
+        assert!(index.contains(&format!("]({name}.md)")), "the index does not lead to {name}");
+    }
+}

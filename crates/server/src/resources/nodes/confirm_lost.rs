@@ -1,0 +1,54 @@
+//! Confirms that an offline node is switched off, which the control plane cannot know by itself.
+
+use crate::{
+    http::{GuardedAction, Result, Shown, Write, bound, missing, refused},
+    resources::instances,
+};
+use api::{ActRequest, Code, Override};
+use domain::{
+    Command, Content, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, SchedulerCommand, State, state::Node,
+};
+use types::{NodeId, limits};
+
+/// `POST /v1/nodes/{node}/confirm-lost`
+pub(crate) async fn confirm(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
+    let state = &write.state;
+    let found = state.nodes.get(&node).ok_or_else(|| missing(format_args!("node {node}")))?;
+    let (name, shown) = (format!("nodes confirm-lost {}", found.name), Content::of_removal(state, node));
+    let explained = explain(state, node, found, &shown);
+    let command =
+        move |confirmed| Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed });
+    Ok(GuardedAction::new(name, explained, command))
+}
+
+fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<Shown> {
+    let name = &node.name;
+    if node.health != NodeHealth::Offline {
+        let detail = format!("node {name} is not offline: its lease is not over");
+        return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes drain {name}")));
+    }
+    let held = || state.instances_on(id).map(|(_, found)| found).filter(|found| found.holds_memory());
+    let unique = held().filter(|found| state.is_unique(found)).take(limits::ADOPT_NAMED).map(|found| {
+        let label = state.env_label(found.env);
+        format!(
+            "{label}/{} is unique and starts elsewhere: if {name} still runs, it runs twice",
+            found.process
+        )
+    });
+    let live = held().filter(|found| found.is_live()).count();
+    Ok(Shown {
+        will: vec![
+            format!("its {live} instances are replaced where there is room, even if many nodes are silent"),
+            format!("if {name} returns, it stops the replaced instances and takes new ones"),
+        ],
+        touches: vec![format!("{name} ({id})")],
+        irreversible: unique.collect(),
+        overrides: vec![Override {
+            invariant: PARTIAL_VIEW_REMOVES_NOTHING.to_owned(),
+            type_this: format!("{name} is off"),
+        }],
+        facts: instances::facts(state, state.instances_on(id)),
+        state: bound(content),
+        ..Shown::default()
+    })
+}

@@ -1,0 +1,96 @@
+//! The overlay network: plans for nodes, their reports, and key rotation.
+
+use crate::core::Core;
+use crate::http::{Caller, Http, Query, RawRequest, Result, Stopping, Versioned, Write, refused, submission};
+use api::{Code, NodeRow, NodeStreamQuery, OverlayReport};
+use axum::{
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
+use domain::{
+    Command, NodeHealth, State as Decided,
+    overlay::{self, OverlayCommand},
+};
+use std::time::Duration;
+use tokio::time::Instant;
+use types::{NodeId, limits};
+
+/// `GET /v1/node/overlay`: waits for a plan other than the one that the node has. The node decides whether it is newer.
+pub(crate) async fn poll(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Query(held): Query<NodeStreamQuery>,
+) -> Result<Response> {
+    let node = caller.node()?;
+    let _permit = http.overlay_polls.take()?;
+    let (mut applied, until) = (http.core.applied(), Instant::now() + Duration::from(limits::POLL_WAIT));
+    loop {
+        applied.borrow_and_update();
+        caller.still(&http)?;
+        let (state, identity) = (http.core.state(), http.core.cluster_id());
+        let is_other = overlay::generation(&state) != held.after || identity != held.cluster;
+        if is_other && http.core.foreign_plan_error(node).is_none() {
+            let plan = overlay::plan(&state, &identity, node);
+            let plan = plan.ok_or_else(|| refused(Code::Forbidden, "this node is not known any more"))?;
+            return Ok(Versioned::new(state.head, plan).into_response());
+        }
+        drop(state);
+        let is_over = tokio::select! {
+            changed = applied.changed() => changed.is_err(),
+            () = tokio::time::sleep_until(until) => true,
+            () = stopping.stopped() => true,
+        };
+        if is_over {
+            return Ok(StatusCode::NO_CONTENT.into_response());
+        }
+    }
+}
+
+/// `POST /v1/node/overlay`: links are kept in memory only; a new key or endpoint is written to the log.
+pub(crate) async fn report(
+    State(http): State<Http>,
+    caller: Caller,
+    request: RawRequest,
+) -> Result<StatusCode> {
+    let node = caller.node()?;
+    let mut report: OverlayReport = request.json()?;
+    let is_new = |new: &_| http.core.state().overlay.announced(node) != Some(new);
+    // A log that has not adopted a node does not write for it.
+    let is_ours = http.core.foreign_plan_error(node).is_none();
+    let mut decided = Ok(StatusCode::NO_CONTENT);
+    if let Some(announcement) = report.announcement.take().filter(|new| is_ours && is_new(new)) {
+        let command = Command::Overlay(OverlayCommand::Announce { node, announcement });
+        if let Err(error) = submission::decide(&http, caller.actor(), None, command).await {
+            report.error = Some(format!("its key and endpoint were not recorded: {}", error.problem.detail));
+            decided = Err(error);
+        }
+    }
+    report.links.truncate(limits::OVERLAY_LINKS);
+    let errors = report.links.iter_mut().map(|link| &mut link.error).chain([&mut report.error]);
+    for error in errors.flatten() {
+        *error = error.chars().filter(|char| !char.is_control()).take(limits::DETAIL_CHARS).collect();
+    }
+    http.core.heartbeats().record_tunnel(node, report);
+    decided
+}
+
+/// `POST /v1/nodes/{node}/rotate-key`
+pub(crate) async fn rotate_key(_: Write, node: NodeId) -> Result<Command> {
+    Ok(Command::Overlay(OverlayCommand::RotateKey { node }))
+}
+
+/// The last report of a node, without links to nodes that were removed since. An offline node's is outdated.
+pub(crate) fn tunnel(core: &Core, state: &Decided, node: NodeId) -> OverlayReport {
+    let is_reachable = state.nodes.get(&node).is_some_and(|node| node.health == NodeHealth::Reachable);
+    let mut report = core.heartbeats().tunnel(node).filter(|_| is_reachable).unwrap_or_default();
+    report.links.retain(|link| state.node_names.contains_key(&link.peer));
+    report
+}
+
+/// Adds what a node has reported about its tunnel.
+pub(crate) fn with_links(core: &Core, state: &Decided, row: NodeRow) -> NodeRow {
+    let OverlayReport { error, links, .. } = tunnel(core, state, row.id);
+    NodeRow { overlay_error: error, links, ..row }
+}

@@ -1,0 +1,235 @@
+//! Addresses of the network between hosts, and what a node knows about instances on other hosts.
+
+use crate::{EnvId, InstanceId, Name, ParseError};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    str::FromStr,
+};
+
+/// An IPv4 or IPv6 network in CIDR notation: `10.64.0.0/22`. Its host bits are zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct IpPrefix {
+    address: IpAddr,
+    length: u8,
+}
+
+impl IpPrefix {
+    /// The IPv4 network of this length, at most 32, that contains an address.
+    pub const fn v4(address: Ipv4Addr, length: u8) -> Self {
+        let mask = if length == 0 { 0 } else { u32::MAX << (32 - length) };
+        Self { address: IpAddr::V4(Ipv4Addr::from_bits(address.to_bits() & mask)), length }
+    }
+
+    /// The IPv6 network of this length, at most 128, that contains an address.
+    pub const fn v6(address: Ipv6Addr, length: u8) -> Self {
+        let mask = if length == 0 { 0 } else { u128::MAX << (128 - length) };
+        Self { address: IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & mask)), length }
+    }
+
+    /// The network of this length that contains an address; `None` if the address has fewer bits.
+    pub const fn new(address: IpAddr, length: u8) -> Option<Self> {
+        match address {
+            IpAddr::V4(address) if length <= 32 => Some(Self::v4(address, length)),
+            IpAddr::V6(address) if length <= 128 => Some(Self::v6(address, length)),
+            _ => None,
+        }
+    }
+
+    /// Its first address.
+    pub const fn address(self) -> IpAddr {
+        self.address
+    }
+
+    /// The number of its network bits.
+    pub const fn length(self) -> u8 {
+        self.length
+    }
+
+    /// Whether an address is in it.
+    pub fn contains(self, address: IpAddr) -> bool {
+        Self::new(address, self.length) == Some(self)
+    }
+
+    /// Whether an address is in both.
+    pub fn overlaps(self, other: Self) -> bool {
+        self.contains(other.address) || other.contains(self.address)
+    }
+}
+
+impl FromStr for IpPrefix {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let parts = text.split_once('/');
+        let parsed =
+            parts.and_then(|(address, length)| Self::new(address.parse().ok()?, length.parse().ok()?));
+        parsed.ok_or_else(|| {
+            ParseError::new("network", text, "wants an address and a prefix length, as in 10.64.0.0/12")
+        })
+    }
+}
+
+impl fmt::Display for IpPrefix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.address, self.length)
+    }
+}
+
+impl TryFrom<String> for IpPrefix {
+    type Error = ParseError;
+
+    fn try_from(text: String) -> Result<Self, ParseError> {
+        text.parse()
+    }
+}
+
+impl From<IpPrefix> for String {
+    fn from(prefix: IpPrefix) -> Self {
+        prefix.to_string()
+    }
+}
+
+/// The prefix length of a node's IPv4 prefix: 1,022 instances.
+pub const NODE_IPV4_BITS: u8 = 22;
+/// The prefix length of a node's IPv6 prefix.
+pub const NODE_IPV6_BITS: u8 = 64;
+/// The default IPv6 range: unique local addresses (RFC 4193).
+pub const IPV6_RANGE: IpPrefix = IpPrefix::v6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0), 8);
+/// The default IPv4 ranges. A cluster takes the first that its second host does not use.
+pub const IPV4_RANGES: [IpPrefix; 3] = [
+    IpPrefix::v4(Ipv4Addr::new(10, 64, 0, 0), 12),
+    IpPrefix::v4(Ipv4Addr::new(172, 24, 0, 0), 14),
+    IpPrefix::v4(Ipv4Addr::new(198, 18, 0, 0), 16),
+];
+
+/// The ranges that prefixes of nodes come from; `None`: not set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ranges {
+    /// Checked by [`Ranges::parse_ipv4`].
+    pub ipv4: Option<IpPrefix>,
+    /// Checked by [`Ranges::parse_ipv6`].
+    pub ipv6: Option<IpPrefix>,
+}
+
+impl Ranges {
+    /// Parses an IPv4 range.
+    ///
+    /// # Errors
+    /// It is not a private network with room for two nodes.
+    pub fn parse_ipv4(text: &str) -> Result<IpPrefix, ParseError> {
+        let private = [([10, 0], 8), ([172, 16], 12), ([192, 168], 16), ([100, 64], 10), ([198, 18], 15)];
+        let private = private.map(|([a, b], length)| IpPrefix::v4(Ipv4Addr::new(a, b, 0, 0), length));
+        within(text.parse()?, &private, NODE_IPV4_BITS).ok_or_else(|| {
+            ParseError::new("IPv4 range", text, "wants a private network of /8 to /21, as in 10.64.0.0/12")
+        })
+    }
+
+    /// Parses an IPv6 range.
+    ///
+    /// # Errors
+    /// It is not a unique local network with room for two nodes.
+    pub fn parse_ipv6(text: &str) -> Result<IpPrefix, ParseError> {
+        within(text.parse()?, &[IPV6_RANGE], NODE_IPV6_BITS).ok_or_else(|| {
+            ParseError::new(
+                "IPv6 range",
+                text,
+                "wants a network of /8 to /63 in fd00::/8, as in fd12:3456:789a::/48",
+            )
+        })
+    }
+}
+
+fn within(range: IpPrefix, networks: &[IpPrefix], node_bits: u8) -> Option<IpPrefix> {
+    let covers = |network: &IpPrefix| network.contains(range.address) && network.length <= range.length;
+    (range.length < node_bits && networks.iter().any(covers)).then_some(range)
+}
+
+/// The part of a node's plan about other hosts. Empty in a cluster of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Remote {
+    /// Instances on other nodes: of the environments on this node, and of those related to them by `allow_from`.
+    pub envs: BTreeMap<EnvId, RemoteEnv>,
+    /// The overlay addresses of the edges on other nodes.
+    pub edges: BTreeSet<Ipv6Addr>,
+    /// The IPv4 addresses by which other hosts know the instances of this node.
+    pub ipv4: BTreeMap<InstanceId, Ipv4Addr>,
+}
+
+impl Remote {
+    /// Whether it names nothing.
+    pub fn is_empty(&self) -> bool {
+        self.envs.is_empty() && self.edges.is_empty() && self.ipv4.is_empty()
+    }
+}
+
+/// The instances of one environment on other nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteEnv {
+    /// The org's name.
+    pub org: Name,
+    /// The app's name.
+    pub app: Name,
+    /// The environment's name.
+    pub env: Name,
+    /// All of them, from their placement until they are removed.
+    pub instances: Vec<RemoteInstance>,
+}
+
+/// An instance on another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteInstance {
+    /// Its process.
+    pub process: Name,
+    /// Its IPv6 address.
+    pub address: Ipv6Addr,
+    /// Its address in the IPv4 prefix of its node, if that has one.
+    pub ipv4: Option<Ipv4Addr>,
+    /// Whether its name resolves to it.
+    pub ready: bool,
+}
+
+impl RemoteInstance {
+    /// Its addresses, IPv6 first.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        [IpAddr::V6(self.address)].into_iter().chain(self.ipv4.map(IpAddr::V4))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn networks_overlap_only_within_a_family() {
+        let net = |text: &str| text.parse::<IpPrefix>().expect("a network");
+        assert_eq!(net("10.64.3.7/22").to_string(), "10.64.0.0/22");
+        assert!(
+            net("10.0.0.0/8").overlaps(net("10.64.0.0/22")) && net("10.64.0.0/22").overlaps(net("0.0.0.0/0"))
+        );
+        assert!(
+            !net("10.64.4.0/22").overlaps(net("10.64.0.0/22")) && !net("::/0").overlaps(net("10.0.0.0/8"))
+        );
+        for bad in ["10.0.0.0", "10.0.0.0/33", "fd00::/129", "/8"] {
+            assert!(bad.parse::<IpPrefix>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_range_is_private_and_has_room_for_two_nodes() {
+        for range in IPV4_RANGES {
+            assert_eq!(Ranges::parse_ipv4(&range.to_string()), Ok(range));
+        }
+        for bad in ["10.0.0.0/22", "10.0.0.0/7", "8.0.0.0/8", "127.0.0.0/8", "fd00::/16"] {
+            assert!(Ranges::parse_ipv4(bad).is_err(), "{bad}");
+        }
+        assert!(Ranges::parse_ipv6("fd12:3456:789a::/48").is_ok());
+        for bad in ["fd00::/64", "fe80::/10", "10.0.0.0/8"] {
+            assert!(Ranges::parse_ipv6(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The overlay network: what a node announces about its WireGuard interface, and the plan of its peers.
+
+use crate::{Generation, Name, NodeId, plan::NodeRole};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    net::{Ipv6Addr, SocketAddr},
+};
+
+/// A public key of WireGuard: 32 bytes in base64, as `wg` prints it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct PublicKey(String);
+
+impl TryFrom<String> for PublicKey {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
+        match text.as_bytes() {
+            // The last digit has two unused bits. `wg` refuses a whole configuration if they are set in one key.
+            [digits @ .., last, b'=']
+                if digits.len() == 42
+                    && digits.iter().all(is_digit)
+                    && b"AEIMQUYcgkosw048".contains(last) =>
+            {
+                Ok(Self(text))
+            }
+            _ => Err("a WireGuard key is 32 bytes in base64"),
+        }
+    }
+}
+
+impl fmt::Display for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// How other nodes reach a node. Stored in events: its shape must not change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// Its public key.
+    pub key: PublicKey,
+    /// Its UDP address. Behind NAT this is a private address, and peers learn the real one from its packets.
+    pub endpoint: SocketAddr,
+    /// A hash of its machine id. It tells nodes on one machine from machines with the same private address.
+    pub machine: u32,
+}
+
+/// A node in the overlay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    /// Its name.
+    pub name: Name,
+    /// Its own address in the overlay: `PREFIX::1`.
+    pub address: Ipv6Addr,
+    /// The networks that are routed to it, in CIDR notation.
+    pub prefixes: Vec<String>,
+    /// Its key and endpoint, once it has announced them.
+    pub announced: Option<Announcement>,
+}
+
+/// Everything a node needs to set up its tunnel. It changes with nodes, not with deploys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlayPlan {
+    /// The node that it is for.
+    pub node: NodeId,
+    /// The role of that node which runs the overlay: the agent, if it has one.
+    pub role: NodeRole,
+    /// The identity of the log that it was made from.
+    pub cluster: String,
+    /// The generation of that log's last adoption; zero if there was none.
+    pub adopted: Generation,
+    /// How new it is.
+    pub generation: Generation,
+    /// The node itself, as its peers know it.
+    pub own: Peer,
+    /// Whether the node is to replace its key.
+    pub is_key_retired: bool,
+    /// All other nodes.
+    pub peers: BTreeMap<NodeId, Peer>,
+}
+
+impl OverlayPlan {
+    /// Whether it may replace `held`: it is a newer plan of the same log, or of a log that has adopted the nodes since.
+    pub fn follows(&self, held: &Self) -> bool {
+        let is_newer =
+            self.cluster == held.cluster && self.adopted == held.adopted && self.generation > held.generation;
+        self.node == held.node && (is_newer || self.adopted > held.adopted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_exactly_what_wg_accepts() {
+        let parse = |end: &str| PublicKey::try_from(format!("{}{end}", "a+/9".repeat(10)));
+        assert!(parse("zzQ=").is_ok());
+        for end in ["zzR=", "zzQ", "zzzQ=", "z\nQ=", "z Q=", "zzQQ"] {
+            assert!(parse(end).is_err(), "{end:?}");
+        }
+    }
+
+    #[test]
+    fn a_plan_never_goes_back_and_follows_another_log_only_after_an_adoption() {
+        let name: Name = "one".parse().expect("a name");
+        let plan = |cluster: &str, adopted, generation| OverlayPlan {
+            node: NodeId::from_u128(1),
+            role: NodeRole::Agent,
+            cluster: cluster.into(),
+            adopted: Generation::new(adopted),
+            generation: Generation::new(generation),
+            own: Peer { name: name.clone(), address: Ipv6Addr::LOCALHOST, prefixes: vec![], announced: None },
+            is_key_retired: false,
+            peers: BTreeMap::new(),
+        };
+        let held = plan("a", 5, 20);
+        assert!(plan("a", 5, 21).follows(&held) && plan("b", 15, 15).follows(&held));
+        for refused in [plan("a", 5, 19), plan("a", 5, 20), plan("b", 5, 90), plan("a", 0, 90)] {
+            assert!(!refused.follows(&held), "{refused:?}");
+        }
+    }
+}
