@@ -5,12 +5,13 @@
 //! again, also during recovery; and after each recovery it checks the log against its earlier responses. The same seed
 //! gives the same round.
 //!
-//! Rounds of clusters are in [`cluster`].
+//! Rounds of clusters are in [`cluster`], rounds of agents and edges under the planners in [`hosts`].
 //!
 //! `make sim SEEDS=n` runs n rounds and names the seed of each that breaks an invariant.
 
 pub mod cluster;
 mod history;
+pub mod hosts;
 pub mod invariants;
 mod round;
 mod workload;

@@ -1,5 +1,6 @@
 //! Runs many rounds: `SEEDS=2000 holdfast-sim`, or from another first seed with `FROM=n`; of one kind only with
-//! `KIND=disk` or `KIND=cluster`. `ONLY=3,8` runs the first seed's round of a cluster with only these faults, and
+//! `KIND=disk`, `KIND=cluster` or `KIND=hosts`.
+//! `ONLY=3,8` runs the first seed's round of a cluster with only these faults, and
 //! prints its narrative.
 
 #![allow(
@@ -8,12 +9,15 @@
     reason = "a command line tool that reports how long it took"
 )]
 
-use holdfast_sim::cluster::{self, Round, Tally, cluster_round};
+use holdfast_sim::{
+    cluster::{self, Tally, cluster_round},
+    hosts::{self, hosts_round},
+};
 use std::{collections::BTreeSet, ops::Range, process::ExitCode, sync::Mutex, thread, time::Instant};
 
 /// Lines of a failed round's narrative that are shown.
 const LINES: usize = 80;
-/// Every counter must be nonzero after this many cluster rounds.
+/// Every counter must be nonzero after this many rounds.
 const MANY: u64 = 200;
 
 fn number(variable: &str, default: u64) -> Result<u64, String> {
@@ -44,7 +48,7 @@ fn clusters(seeds: Range<u64>, sum: &Mutex<Tally>) -> bool {
         if let Some(violation) = &round.violation {
             println!("cluster, seed {seed}: {violation}");
             let (only, round) = cluster::least(seed, None, violation.invariant);
-            tell(&round);
+            tell(&round.story);
             let only: Vec<String> = only.iter().map(u64::to_string).collect();
             let only = only.join(",");
             println!("  again: KIND=cluster FROM={seed} ONLY={only} make sim SEEDS=1");
@@ -57,8 +61,26 @@ fn clusters(seeds: Range<u64>, sum: &Mutex<Tally>) -> bool {
     false
 }
 
-fn tell(round: &Round) {
-    for line in &round.story[round.story.len().saturating_sub(LINES)..] {
+/// Rounds of hosts, until one breaks an invariant.
+fn of_hosts(seeds: Range<u64>, sum: &Mutex<hosts::Tally>) -> bool {
+    let lines = if seeds.end - seeds.start == 1 { usize::MAX } else { LINES };
+    for seed in seeds {
+        let round = hosts_round(seed, None);
+        if let Some(violation) = &round.violation {
+            round.story[round.story.len().saturating_sub(lines)..]
+                .iter()
+                .for_each(|line| println!("  {line}"));
+            println!("hosts, seed {seed}: {violation}\n  whole: KIND=hosts FROM={seed} make sim SEEDS=1");
+            return true;
+        }
+        let mut sum = sum.lock().expect("no thread panics while it holds this");
+        *sum = sum.plus(&round.tally);
+    }
+    false
+}
+
+fn tell(story: &[String]) {
+    for line in &story[story.len().saturating_sub(LINES)..] {
         println!("  {line}");
     }
 }
@@ -69,7 +91,7 @@ fn only(seed: u64, text: &str) -> Result<bool, String> {
     let troubles = numbers.collect::<Result<BTreeSet<u64>, _>>();
     let troubles = troubles.map_err(|_| format!("ONLY wants numbers with commas, not {text:?}"))?;
     let round = cluster_round(seed, None, &Some(troubles));
-    tell(&round);
+    tell(&round.story);
     match &round.violation {
         Some(violation) => println!("cluster, seed {seed}: {violation}"),
         None => println!("cluster, seed {seed}: every invariant holds"),
@@ -78,11 +100,10 @@ fn only(seed: u64, text: &str) -> Result<bool, String> {
 }
 
 /// Prints the totals of all rounds. Returns whether an expected case never occurred.
-fn sum_up(count: u64, sum: &Tally) -> bool {
-    println!("cluster: {sum}");
-    let never = sum.never();
+fn sum_up(kind: &str, count: u64, sum: &dyn std::fmt::Display, never: &[&str]) -> bool {
+    println!("{kind}: {sum}");
     if count >= MANY && !never.is_empty() {
-        println!("cluster: in {count} rounds there was never any of {never:?}; the harness is broken");
+        println!("{kind}: in {count} rounds there was never any of {never:?}; the harness is broken");
         return true;
     }
     false
@@ -130,14 +151,24 @@ fn main() -> ExitCode {
     }
     let kind = std::env::var("KIND").unwrap_or_default();
     let mut failed = 0;
-    if kind != "cluster" {
+    if !["", "disk", "cluster", "hosts"].contains(&kind.as_str()) {
+        eprintln!("KIND wants disk, cluster or hosts, not {kind:?}");
+        return ExitCode::from(2);
+    }
+    if kind.is_empty() || kind == "disk" {
         failed += share("disk", from..from + seeds, disk);
     }
-    if kind != "disk" {
+    if kind.is_empty() || kind == "cluster" {
         let sum = Mutex::default();
         failed += share("cluster", from..from + seeds, |seeds| clusters(seeds, &sum));
         let sum = *sum.lock().expect("every thread has ended");
-        failed += usize::from(failed == 0 && sum_up(seeds, &sum));
+        failed += usize::from(failed == 0 && sum_up("cluster", seeds, &sum, &sum.never()));
+    }
+    if kind.is_empty() || kind == "hosts" {
+        let sum = Mutex::default();
+        failed += share("hosts", from..from + seeds, |seeds| of_hosts(seeds, &sum));
+        let sum = *sum.lock().expect("every thread has ended");
+        failed += usize::from(failed == 0 && sum_up("hosts", seeds, &sum, &sum.never()));
     }
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

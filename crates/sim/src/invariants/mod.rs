@@ -2,18 +2,23 @@
 //!
 //! Two invariants are checked here only as far as the log is concerned. `no_confirmation_no_act`: tokens are issued and
 //! consumed by the server's HTTP layer and its journal thread, which the simulation does not run; rounds start where a
-//! confirmed act reaches the log. `generation_never_falls`: no agent or edge runs here. `one_authority` and
+//! confirmed act reaches the log. `generation_never_falls`: no real agent or edge runs here. `one_authority` and
 //! `append_only` show that a plan's epoch and event never decrease within one log; the agents' part is tested with the
 //! agents.
 
 pub mod acked_is_durable;
 pub mod ages_are_true;
 pub mod append_only;
+pub mod converges;
 pub mod gapless_order;
 pub mod linearizable;
+pub mod memory_is_never_oversubscribed;
 pub mod no_confirmation_no_act;
 pub mod one_authority;
+pub mod partial_view_removes_nothing;
 pub mod promotion_is_atomic;
 pub mod request_runs_once;
+pub mod route_is_never_crossed;
 pub mod time_is_of_a_majority;
+pub mod unique_runs_once;
 pub mod views_are_folds;

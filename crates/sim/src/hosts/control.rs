@@ -1,0 +1,189 @@
+//! The control plane of a round: production decisions and planners over a log in memory, and the deliberate mistakes.
+
+use super::{Mistake, Tally};
+use crate::invariants::partial_view_removes_nothing::Heard;
+use domain::{
+    Actor, Alert, Command, Confirmation, Confirmed, Content, Context, Envelope, Event, InstanceCommand,
+    NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, State,
+    plan::{self, Observed, RoleStatus, Step},
+};
+use rt::{Random, SimRandom};
+use std::{collections::BTreeSet, fmt::Display, net::Ipv6Addr};
+use types::{
+    DurationMs, Epoch, Generation, InstanceId, NodeId, Timestamp,
+    plan::{Change, NodeRole, Transition},
+};
+
+const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
+
+pub(super) struct Control {
+    pub state: State,
+    pub observed: Observed,
+    pub now: Timestamp,
+    /// The truth about leases, kept apart from what the planners are told.
+    pub heard: Heard,
+    /// All instances that were ever placed for a unique process.
+    pub unique: BTreeSet<InstanceId>,
+    /// Nodes that an operator rightly confirmed as off, until they return.
+    pub confirmed: BTreeSet<NodeId>,
+    /// Instances that were given up on such nodes.
+    pub written_off: BTreeSet<InstanceId>,
+    /// Nodes that were ever offline.
+    pub were_offline: BTreeSet<NodeId>,
+    pub mistake: Option<Mistake>,
+    pub story: Vec<String>,
+    pub tally: Tally,
+    epoch: Epoch,
+    ids: SimRandom,
+}
+
+impl Control {
+    pub fn new(random: &SimRandom, mistake: Option<Mistake>) -> Self {
+        let lease = DurationMs::from_secs([5, 10, 10, 20][random.below(4) as usize]);
+        Self {
+            state: State::default(),
+            observed: Observed { since: START, node_lease: Some(lease), ..Observed::default() },
+            now: START,
+            heard: Heard::new(START, lease),
+            unique: BTreeSet::new(),
+            confirmed: BTreeSet::new(),
+            written_off: BTreeSet::new(),
+            were_offline: BTreeSet::new(),
+            mistake,
+            story: vec![format!("leases last {lease}")],
+            tally: Tally::default(),
+            epoch: Epoch::new(1),
+            ids: SimRandom::new(random.u64()),
+        }
+    }
+
+    pub fn tell(&mut self, what: impl Display) {
+        self.story.push(format!("{:6.1} s  {what}", self.now.since(START).as_ms() as f64 / 1000.0));
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.now >= self.heard.since
+    }
+
+    /// The leader goes. The next one begins at `at`, and knows no lease.
+    pub fn change_leader(&mut self, at: Timestamp) {
+        self.epoch = self.epoch.next();
+        self.heard = Heard::new(at, self.heard.lease);
+        self.observed.nodes.clear();
+        if self.mistake != Some(Mistake::SilenceInherited) {
+            self.observed.since = at;
+        }
+    }
+
+    pub fn renew(&mut self, node: NodeId, role: NodeRole, generation: Generation) {
+        self.heard.last.insert((node, role), self.now);
+        let status = self.observed.nodes.entry(node).or_default();
+        let of_role = if role == NodeRole::Agent { &mut status.agent } else { &mut status.edge };
+        *of_role = Some(RoleStatus { last: self.now, generation, ..RoleStatus::default() });
+    }
+
+    /// One pass of all planners.
+    pub fn plan(&self) -> Vec<Step> {
+        let Self { state, observed, now, .. } = self;
+        let mut steps = plan::liveness(state, observed, *now);
+        steps.extend(plan::alerts(state, observed, *now));
+        steps.extend(state.envs.keys().flat_map(|env| plan::rollout(state, *env, observed, *now)));
+        steps
+    }
+
+    /// Decides a command and applies its events.
+    pub fn submit(&mut self, command: &Command) -> Result<Vec<Event>, Rejection> {
+        let (now, actor, random) = (self.now, Actor::System, self.ids.u128());
+        let context = Context { now, actor, judged: None, request: None, cause: None, random };
+        let mut events = domain::decide(&self.state, command, &context)?.events;
+        for event in &mut events {
+            if let Event::InstanceAllocated { node, address, .. } = event
+                && self.mistake == Some(Mistake::AddressesReused)
+            {
+                *address = self.lowest_address(*node);
+            }
+            let (id, sequence) = (self.state.head.next(), self.state.next_sequence(event.subject()));
+            let (epoch, event) = (self.epoch, event.clone());
+            let envelope =
+                Envelope { id, epoch, at: now, actor, request: None, cause: None, sequence, event };
+            self.state.apply(&envelope);
+            self.note(&envelope.event);
+        }
+        events.iter().for_each(|event| self.overreact(event));
+        Ok(events)
+    }
+
+    /// The confirmation of an operator who has seen that a machine is off.
+    pub fn confirmation(&self) -> Confirmed {
+        Confirmed {
+            actor: Actor::System,
+            kind: Confirmation::Person,
+            acknowledged: [PARTIAL_VIEW_REMOVES_NOTHING.to_owned()].into(),
+            reason: String::new(),
+            at: self.now,
+        }
+    }
+
+    pub fn confirm_lost(&self, node: NodeId) -> Command {
+        let (shown, confirmed) = (Content::of_removal(&self.state, node), self.confirmation());
+        Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed })
+    }
+
+    fn note(&mut self, event: &Event) {
+        let tally = &mut self.tally;
+        tally.events += 1;
+        match event {
+            Event::InstanceAllocated { instance, process, release, .. } => {
+                tally.instances_placed += 1;
+                if self.state.releases[release].manifest.processes[process].unique {
+                    tally.unique_placed += 1;
+                    self.unique.insert(*instance);
+                }
+                let off = self.confirmed.iter().flat_map(|node| self.state.instances_on(*node));
+                self.written_off.extend(off.filter(|(_, found)| !found.is_live()).map(|(id, _)| id));
+            }
+            Event::NodeHealthChanged { node, health: NodeHealth::Offline } => {
+                tally.nodes_offline += 1;
+                self.were_offline.insert(*node);
+            }
+            Event::NodeHealthChanged { node, .. } => {
+                self.confirmed.remove(node);
+            }
+            Event::InstanceLost { .. } => tally.instances_lost += 1,
+            Event::DeploySucceeded { .. } => tally.deploys_succeeded += 1,
+            Event::DeployFailed { .. } => tally.deploys_failed += 1,
+            Event::EnvironmentDeleted { .. } => tally.deletions += 1,
+            Event::NodeDraining { .. } => tally.drains += 1,
+            Event::Scheduler(SchedulerEvent::LossConfirmed { .. }) => tally.losses_confirmed += 1,
+            Event::Scheduler(SchedulerEvent::AlertRaised { alert: Alert::Suspicion, .. }) => {
+                tally.suspicions += 1;
+            }
+            _ => {}
+        }
+    }
+
+    fn lowest_address(&self, node: NodeId) -> Ipv6Addr {
+        let prefix = self.state.nodes[&node].prefix.to_bits();
+        let is_free =
+            |address: &Ipv6Addr| self.state.instances_on(node).all(|(_, it)| it.address != *address);
+        (2..).map(|low| Ipv6Addr::from_bits(prefix | low)).find(is_free).expect("a /64 is large")
+    }
+
+    /// The mistakes that conclude too much from an event.
+    fn overreact(&mut self, event: &Event) {
+        let command = match (self.mistake, event) {
+            (
+                Some(Mistake::OfflineIsLost),
+                Event::NodeHealthChanged { node, health: NodeHealth::Offline },
+            ) => self.confirm_lost(*node),
+            (Some(Mistake::FreedWhenReleased), &Event::InstanceReleased { instance, .. }) => {
+                let found = &self.state.instances[&instance];
+                let (sequence, change) = (found.report + 1, Change::Stopped);
+                let transitions = vec![Transition { instance, sequence, at: self.now, change }];
+                Command::Instance(InstanceCommand::Report { node: found.node, transitions })
+            }
+            _ => return,
+        };
+        self.submit(&command).expect("nothing refuses it");
+    }
+}

@@ -1,0 +1,106 @@
+//! Rounds of hosts: simulated agents and edges under the production decisions, state, planners and plans.
+//!
+//! ```text
+//!   faults, operators ──▶ control plane ── plans ──▶ machines: what really runs, and what edges really route
+//!                              ▲                         │
+//!                              └──── leases, reports ────┘
+//! ```
+//! A round has [`FAULTS`] of faults and changes. Then everything is repaired, except in some rounds one host, and the
+//! cluster has to converge within [`CONVERGENCE`].
+//! Invariants are checked on the machines, which the control plane sees only through messages.
+//!
+//! The log is assumed to be sound; [`crate::cluster`] tests it. Every planner runs at every tick, so the server's choice
+//! of environments to look at is not tested here.
+
+mod control;
+mod faults;
+pub(crate) mod machine;
+mod workload;
+mod world;
+
+use crate::{Violation, cluster::tally::tally};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use types::DurationMs;
+use world::World;
+
+/// One step of simulated time.
+const TICK: DurationMs = DurationMs::from_ms(500);
+/// How long faults are injected.
+const FAULTS: DurationMs = DurationMs::from_secs(150);
+/// How long the cluster may take to converge after the last fault.
+const CONVERGENCE: DurationMs = DurationMs::from_secs(300);
+
+/// A deliberate bug of the control plane, which an invariant has to detect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mistake {
+    /// An instance gets the lowest free address of its node.
+    AddressesReused,
+    /// An instance gives its memory back when it is told to stop.
+    FreedWhenReleased,
+    /// A new leader takes what it has not heard for silence.
+    SilenceInherited,
+    /// A node whose lease is over counts as switched off.
+    OfflineIsLost,
+    /// A node that returns gets no new plan.
+    ReturnIgnored,
+}
+
+tally! {
+    power_losses,
+    /// Of these, of all machines at once.
+    power_losses_of_all,
+    /// Machines that never returned.
+    deaths,
+    /// Instances that a returning host started from a plan that was out of date.
+    stale_starts,
+    /// Old plans that arrived late and were refused.
+    old_plans_refused,
+    cuts,
+    /// Times that the control plane was cut off from most hosts.
+    cuts_of_most,
+    wrong_clocks,
+    leader_changes,
+    crashes,
+    deploys_succeeded,
+    deploys_failed,
+    deletions,
+    drains,
+    nodes_offline,
+    suspicions,
+    losses_confirmed,
+    instances_placed,
+    /// Of these, of a unique process.
+    unique_placed,
+    instances_lost,
+    /// Steps that were refused because the state had changed since they were planned.
+    steps_refused,
+    events,
+}
+
+impl Tally {
+    /// What has never happened: over many rounds, a defect of the harness.
+    pub fn never(&self) -> Vec<&'static str> {
+        self.each().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+    }
+}
+
+/// The result of one round.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Round {
+    /// The first invariant that was broken.
+    pub violation: Option<Violation>,
+    /// What happened, for people.
+    pub story: Vec<String>,
+    /// What it covered.
+    pub tally: Tally,
+}
+
+/// Runs one round. The same seed gives the same round.
+pub fn hosts_round(seed: u64, mistake: Option<Mistake>) -> Round {
+    let mut world = World::new(seed, mistake);
+    let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
+        Ok(result) => result.err(),
+        Err(_) => Some(Violation::new("nothing_panics", "see the message above")),
+    };
+    Round { violation, story: world.control.story, tally: world.control.tally }
+}

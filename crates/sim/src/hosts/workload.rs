@@ -1,0 +1,222 @@
+//! What operators do in a round: they add hosts, deploy, scale, delete, drain, and confirm losses.
+
+use super::{
+    machine::{BROKEN, Machine},
+    world::World,
+};
+use crate::workload::{begin, token};
+use domain::{Addressing, AppCommand, Command, Content, DeployCommand, Event, NodeCommand, Ports};
+use rt::SimRandom;
+use std::collections::{BTreeMap, BTreeSet};
+use types::{
+    ByteSize, Digest, DurationMs, Labels, MilliCpu, Name,
+    manifest::{
+        DeployPolicy, EnvLabel, Image, Manifest, Network, Placement, Port, Process, Route, RouteMode, SCHEMA,
+        Strategy,
+    },
+    plan::{Capacity, NodeRole, PinnedImage},
+};
+
+const APPS: [&str; 3] = ["shop", "blog", "mail"];
+
+fn name(text: &str) -> Name {
+    text.parse().expect("a plain word is a name")
+}
+
+fn labels(pairs: &[(&str, &str)]) -> Labels {
+    pairs.iter().map(|(key, value)| (name(key), value.parse().expect("a plain word is a value"))).collect()
+}
+
+fn pick<T>(items: impl IntoIterator<Item = T>, random: &SimRandom) -> Option<T> {
+    let mut items: Vec<T> = items.into_iter().collect();
+    (!items.is_empty()).then(|| items.swap_remove(random.below(items.len() as u64) as usize))
+}
+
+impl World {
+    /// Begins the log, enrols two to six agents and some edges, and deploys every app.
+    pub(super) fn install(&mut self) {
+        self.control.submit(&begin(&self.random)).expect("the log is empty");
+        for place in 0..2 + self.random.below(5) {
+            let has_edge = place == 0 || self.random.percent(50);
+            let roles = &[NodeRole::Agent, NodeRole::Edge][..1 + usize::from(has_edge)];
+            let disk = if self.random.percent(60) { "ssd" } else { "hdd" };
+            self.enrol(roles, ByteSize::from_mib(256 * (2 + self.random.below(6))), disk);
+        }
+        if self.random.percent(40) {
+            self.enrol(&[NodeRole::Edge], ByteSize::default(), "hdd");
+        }
+        for app in APPS {
+            let (what, command) = self.apply(app);
+            self.ask(&what, &command);
+        }
+    }
+
+    pub(super) fn enrol(&mut self, roles: &[NodeRole], memory: ByteSize, disk: &str) {
+        let create = Command::Node(NodeCommand::CreateJoin { token: token(&self.random) });
+        let events = self.control.submit(&create).expect("a join token is never refused");
+        let Event::TokenCreated { token: join, .. } = events[0] else { unreachable!("it makes a token") };
+        let number = self.machines.len();
+        let (name, roles) = (name(&format!("host{number}")), BTreeSet::from_iter(roles.iter().copied()));
+        let enrol = NodeCommand::Enrol {
+            join,
+            name: name.clone(),
+            roles: roles.clone(),
+            capacity: Capacity { memory, cpu: MilliCpu::new(4000) },
+            labels: labels(&[("zone", ["east", "west"][number % 2]), ("disk", disk)]),
+            addressing: Addressing { host_networks: Some(BTreeMap::new()), ..Addressing::default() },
+            credential: token(&self.random).hash,
+        };
+        self.control.submit(&Command::Node(enrol)).expect("the name is free");
+        self.control.tell(format_args!("{name} joins: {roles:?}, {memory}, {disk}"));
+        self.machines.push(Machine::new(self.control.state.node_names[&name], name, roles, memory));
+    }
+
+    /// One command of an operator.
+    pub(super) fn operate(&mut self) {
+        let chosen = match self.random.below(10) {
+            0..3 => pick(APPS, &self.random).map(|app| self.apply(app)),
+            3..5 => self.change_environment(),
+            5..7 => self.change_node(),
+            _ => return self.confirm_loss(),
+        };
+        if let Some((what, command)) = chosen {
+            self.ask(&what, &command);
+        }
+    }
+
+    /// Returns whether the command was accepted.
+    fn ask(&mut self, what: &str, command: &Command) -> bool {
+        let result = self.control.submit(command);
+        match &result {
+            Ok(_) => self.control.tell(format_args!("operator: {what}")),
+            Err(rejection) => self.control.tell(format_args!("operator, refused: {what}: {rejection}")),
+        }
+        result.is_ok()
+    }
+
+    /// The operator tells the truth: the machine is off, although it may return later.
+    fn confirm_loss(&mut self) {
+        let off = self.machines.iter().filter(|machine| !machine.is_on(self.control.now));
+        let Some((node, name)) = pick(off.map(|machine| (machine.id, machine.name.clone())), &self.random)
+        else {
+            return;
+        };
+        let command = self.control.confirm_lost(node);
+        if self.ask(&format!("confirm-lost {name}"), &command) {
+            self.control.confirmed.insert(node);
+        }
+    }
+
+    fn change_node(&self) -> Option<(String, Command)> {
+        let Machine { id: node, name, .. } = pick(&self.machines, &self.random)?;
+        let (node, control) = (*node, &self.control);
+        let (verb, command) = match self.random.below(10) {
+            0..4 => ("drain", NodeCommand::Drain { node }),
+            4 => {
+                let (shown, confirmed) = (Content::of_node(&control.state, node), control.confirmation());
+                ("disable", NodeCommand::Disable { node, shown, confirmed })
+            }
+            5 => {
+                let (set, remove) = (labels(&[("disk", "hdd")]), BTreeSet::new());
+                ("label disk=hdd", NodeCommand::Configure { node, set, remove, drain_parallel: Some(1) })
+            }
+            _ => ("activate", NodeCommand::Activate { node }),
+        };
+        Some((format!("{verb} {name}"), Command::Node(command)))
+    }
+
+    fn change_environment(&self) -> Option<(String, Command)> {
+        let (state, random) = (&self.control.state, &self.random);
+        let env = *pick(state.envs.keys(), random)?;
+        let ports = Ports::known(state, &self.control.observed);
+        let (verb, command) = match random.below(7) {
+            0..3 => {
+                let replicas = random.below(3) as u32;
+                let scale = DeployCommand::Scale { env, process: name("web"), replicas };
+                (format!("scale web={replicas}"), scale)
+            }
+            3 | 4 => ("restart".to_owned(), DeployCommand::Restart { env, ports }),
+            5 => ("rollback".to_owned(), DeployCommand::Rollback { env, release: None, ports }),
+            _ => {
+                let (shown, confirmed) = (Content::of_env(state, env), Some(self.control.confirmation()));
+                let delete = AppCommand::DeleteEnvironment { env, shown, confirmed };
+                return Some((format!("delete {env}"), Command::App(delete)));
+            }
+        };
+        Some((format!("{verb} {env}"), Command::Deploy(command)))
+    }
+
+    fn apply(&self, app: &str) -> (String, Command) {
+        let (state, manifest) = (&self.control.state, manifest(app, &self.random));
+        let reference = manifest.image.reference.clone();
+        let mut digest = [0; 32];
+        digest[..reference.len()].copy_from_slice(reference.as_bytes());
+        let processes =
+            manifest.processes.iter().map(|(name, Process { replicas, unique, placement, .. })| {
+                let Placement { require, one_per_host, spare_host, .. } = placement;
+                let rules = [
+                    ("unique", *unique),
+                    ("ssd", !require.is_empty()),
+                    ("apart", *one_per_host),
+                    ("spare", *spare_host),
+                ];
+                format!(
+                    " {name}={replicas}{:?}",
+                    Vec::from_iter(rules.iter().filter(|it| it.1).map(|it| it.0))
+                )
+            });
+        let what =
+            format!("apply {reference} {:?}{}", manifest.deploy.strategy, processes.collect::<String>());
+        let apply = DeployCommand::Apply {
+            org: *state.orgs.keys().next().expect("the log has begun"),
+            env: name("prod"),
+            manifest: Box::new(manifest),
+            image: PinnedImage { reference, digest: Digest::from_sha256(digest) },
+            ports: Ports::known(state, &self.control.observed),
+        };
+        (what, Command::Deploy(apply))
+    }
+}
+
+/// An app with a routed process `web`, and mostly a process `db` that is mostly unique.
+fn manifest(app: &str, random: &SimRandom) -> Manifest {
+    let memory = || ByteSize::from_mib(128 * (1 + random.below(2)));
+    let placement = Placement {
+        require: if random.percent(20) { labels(&[("disk", "ssd")]) } else { Labels::new() },
+        prefer: if random.percent(20) { labels(&[("zone", "east")]) } else { Labels::new() },
+        one_per_host: random.percent(20),
+        spare_host: random.percent(10),
+    };
+    // The repair adds two hosts with room for everything.
+    let replicas = 1 + random.below(if placement.one_per_host { 2 } else { 4 }) as u32;
+    let ports = vec![Port { name: name("http"), port: 8080, protocol: None }];
+    let mut processes =
+        BTreeMap::from([(name("web"), Process { replicas, ports, placement, ..Process::new(memory()) })]);
+    if random.percent(75) {
+        processes.insert(
+            name("db"),
+            Process { replicas: 1, unique: random.percent(85), ..Process::new(memory()) },
+        );
+    }
+    let host = Some(format!("{app}.test").parse().expect("a host name"));
+    let clients = APPS.iter().filter(|other| **other != app && random.percent(30));
+    let allow_from = clients.map(|other| EnvLabel { app: name(other), env: name("prod") }).collect();
+    let tag = if random.percent(10) { BROKEN.to_owned() } else { random.below(3).to_string() };
+    Manifest {
+        schema: SCHEMA,
+        app: name(app),
+        image: Image { reference: format!("registry.test/{app}:{tag}") },
+        processes,
+        routes: vec![Route { host, ..Route::new(RouteMode::Tls, name("web"), name("http")) }],
+        volumes: Vec::new(),
+        secrets: Default::default(),
+        config: Default::default(),
+        deploy: DeployPolicy {
+            deadline: DurationMs::from_secs(60),
+            stable: DurationMs::from_secs(random.below(3)),
+            strategy: if random.percent(15) { Strategy::Recreate } else { Strategy::Rolling },
+            ..DeployPolicy::default()
+        },
+        network: Network { allow_from, ..Network::default() },
+    }
+}

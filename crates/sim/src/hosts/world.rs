@@ -1,0 +1,237 @@
+//! One round, tick by tick: messages between the control plane and the machines, and the checks.
+
+use super::{
+    CONVERGENCE, FAULTS, Mistake, TICK,
+    control::Control,
+    machine::{Link, Machine},
+};
+use crate::{
+    Violation,
+    invariants::{
+        converges, memory_is_never_oversubscribed, partial_view_removes_nothing, route_is_never_crossed,
+        unique_runs_once,
+    },
+};
+use domain::{Command, InstanceCommand, node_plans, plan::Step};
+use rt::SimRandom;
+use types::{
+    Generation,
+    history::follows,
+    limits,
+    plan::{NodePlan, NodeRole},
+};
+
+/// The identity of the log.
+const LOG: &str = "sim";
+
+pub(super) struct World {
+    pub control: Control,
+    pub machines: Vec<Machine>,
+    pub random: SimRandom,
+    /// Steps that were planned and are decided only after the next reports and commands.
+    pub pending: Vec<Step>,
+}
+
+impl World {
+    pub fn new(seed: u64, mistake: Option<Mistake>) -> Self {
+        let random = SimRandom::new(seed);
+        Self { control: Control::new(&random, mistake), machines: Vec::new(), random, pending: Vec::new() }
+    }
+
+    pub fn run(&mut self) -> Result<(), Violation> {
+        self.install();
+        // Some rounds are calm enough for deploys to succeed, others never come to rest.
+        let (faults, changes) = (1 + self.random.below(8), 2 + self.random.below(8));
+        for _ in 0..FAULTS.as_ms() / TICK.as_ms() {
+            if self.random.percent(faults) {
+                self.inject_fault();
+            }
+            if self.control.has_leader() && self.random.percent(changes) {
+                self.operate();
+            }
+            self.tick()?;
+        }
+        let dead = self.repair();
+        let end = self.control.now.plus(CONVERGENCE);
+        loop {
+            let is_busy = self.tick()?;
+            dead.into_iter().for_each(|place| self.confirm_if_needed(place));
+            let dead = dead.map(|place| self.machines[place].id);
+            let result = converges::check(&self.control.state, &self.machines, dead, LOG);
+            match result {
+                Ok(()) if !is_busy => return Ok(()),
+                _ if self.control.now < end => {}
+                Ok(()) => return Err(Violation::new(converges::NAME, "the planners do not come to rest")),
+                Err(violation) => {
+                    self.explain();
+                    return Err(violation);
+                }
+            }
+        }
+    }
+
+    /// Returns whether a planner has something to do.
+    fn tick(&mut self) -> Result<bool, Violation> {
+        self.control.now = self.control.now.plus(TICK);
+        for place in 0..self.machines.len() {
+            self.run_machine(place)?;
+        }
+        let is_busy = !self.control.has_leader() || self.reconcile()?;
+        let Control { state, unique, written_off, .. } = &self.control;
+        route_is_never_crossed::check(&self.machines)?;
+        memory_is_never_oversubscribed::check(state, &self.machines)?;
+        unique_runs_once::check(&self.machines, unique, written_off)?;
+        Ok(is_busy)
+    }
+
+    fn reconcile(&mut self) -> Result<bool, Violation> {
+        if self.pending.is_empty() {
+            self.pending = self.control.plan();
+            let Control { state, heard, confirmed, now, .. } = &self.control;
+            let view = partial_view_removes_nothing::View {
+                state,
+                heard,
+                confirmed,
+                machines: &self.machines,
+                now: *now,
+            };
+            // That mistake breaks this invariant first, and is meant to show that `unique_runs_once` notices it too.
+            if self.control.mistake != Some(Mistake::OfflineIsLost) {
+                self.pending.iter().try_for_each(|step| view.check(&step.command))?;
+            }
+            if self.pending.is_empty() || self.random.percent(30) {
+                return Ok(!self.pending.is_empty());
+            }
+        }
+        for Step { command, why, .. } in std::mem::take(&mut self.pending) {
+            let subject = self.subject(&command);
+            match self.control.submit(&command) {
+                Ok(_) => self.control.tell(format_args!("{subject}: {why}")),
+                Err(rejection) => {
+                    self.control.tally.steps_refused += 1;
+                    self.control.tell(format_args!("refused: {subject}: {rejection}"));
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// What a step does, for the story.
+    fn subject(&self, command: &Command) -> String {
+        let state = &self.control.state;
+        let (verb, id) = match command {
+            Command::Instance(InstanceCommand::Allocate { env, process, node, .. }) => {
+                return format!("place {process} of {env} on {}", state.nodes[node].name);
+            }
+            Command::Instance(InstanceCommand::Drain { instance }) => ("drain", instance),
+            Command::Instance(InstanceCommand::Release { instance, .. }) => ("release", instance),
+            Command::Instance(InstanceCommand::Lose { instance }) => ("give up", instance),
+            other => return format!("{other:?}"),
+        };
+        let place =
+            state.instances.get(id).map(|it| format!("{} on {}", it.process, state.nodes[&it.node].name));
+        format!("{verb} {id} ({})", place.unwrap_or_default())
+    }
+
+    /// Adds to the story what the control plane believes.
+    fn explain(&mut self) {
+        let state = self.control.state.clone();
+        for (id, it) in &state.instances {
+            let node = &state.nodes[&it.node].name;
+            self.control.tell(format_args!("{id}: {} of {} on {node} is {:?}", it.process, it.env, it.state));
+        }
+    }
+
+    fn run_machine(&mut self, place: usize) -> Result<(), Violation> {
+        let (now, machine) = (self.control.now, &mut self.machines[place]);
+        if !machine.is_on(now) {
+            return Ok(());
+        }
+        for id in machine.supervise(now, &self.random) {
+            let is_stale = self.control.state.instances.get(&id).is_none_or(|found| !found.is_live());
+            self.control.tally.stale_starts += u64::from(is_stale);
+        }
+        for role in [NodeRole::Agent, NodeRole::Edge] {
+            let link = self.machines[place].links.get(&role).copied();
+            if let Some(link) = link.filter(|link| self.control.has_leader() && now >= link.cut_until) {
+                self.talk(place, role, link)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// One role of a machine renews its lease, reports, and takes a new plan, each sooner or later.
+    fn talk(&mut self, place: usize, role: NodeRole, link: Link) -> Result<(), Violation> {
+        let Self { control, machines, random, .. } = self;
+        let (machine, now) = (&mut machines[place], control.now);
+        let hears = now >= link.deaf_until;
+        let is_ignored =
+            control.mistake == Some(Mistake::ReturnIgnored) && control.were_offline.contains(&machine.id);
+        let is_news = hears && !is_ignored && random.percent(70) && fetch(control, machine, role, random)?;
+        if is_news || now >= link.renews {
+            let generation = match role {
+                NodeRole::Agent => machine.plan.as_ref().map_or(Generation::ZERO, |plan| plan.generation),
+                NodeRole::Edge => machine.routes.generation,
+            };
+            control.renew(machine.id, role, generation);
+            machine.links.insert(role, Link { renews: now.plus(limits::LEASE_RENEW), ..link });
+        }
+        let is_known = control.heard.last.contains_key(&(machine.id, role));
+        if role == NodeRole::Agent && is_known && !machine.outbox.is_empty() && random.percent(80) {
+            let report = InstanceCommand::Report { node: machine.id, transitions: machine.outbox.clone() };
+            control.submit(&Command::Instance(report)).expect("reports are never refused");
+            // Without an answer it is sent again.
+            if hears && random.percent(90) {
+                machine.outbox.clear();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Gives a role its plan if the generation has changed, as the server does. Returns whether it has.
+fn fetch(
+    control: &mut Control,
+    machine: &mut Machine,
+    role: NodeRole,
+    random: &SimRandom,
+) -> Result<bool, Violation> {
+    let state = &control.state;
+    let is_news = match role {
+        NodeRole::Edge => state.edge_generation != machine.routes.generation,
+        NodeRole::Agent => {
+            state.plan_generation(machine.id) != machine.plan.as_ref().map(|plan| plan.generation)
+        }
+    };
+    if !is_news {
+        if random.percent(10) {
+            converges::check_plan(state, machine, role, LOG)?;
+        }
+        return Ok(false);
+    }
+    if role == NodeRole::Edge {
+        let plan = node_plans::edge_plan_of(state, LOG, machine.id);
+        let is_newer = plan.generation > machine.routes.generation;
+        if is_newer {
+            machine.routes = plan;
+        }
+        return Ok(is_newer);
+    }
+    let (plan, late) = (node_plans::node_plan(state, LOG, machine.id), machine.earlier_plan.take());
+    let is_taken = plan.is_some_and(|plan| offer(machine, plan));
+    // A former leader's message may arrive after all.
+    if let Some(late) = late.filter(|_| random.percent(5)) {
+        control.tally.old_plans_refused += u64::from(!offer(machine, late));
+    }
+    Ok(is_taken)
+}
+
+/// Stores a plan if an agent would.
+fn offer(machine: &mut Machine, plan: NodePlan) -> bool {
+    let may_follow =
+        machine.plan.as_ref().is_none_or(|held| follows(&held.name(), &plan.name(), None).is_ok());
+    if may_follow {
+        machine.earlier_plan = machine.plan.replace(plan);
+    }
+    may_follow
+}

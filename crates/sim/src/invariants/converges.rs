@@ -1,0 +1,84 @@
+//! `converges`: when faults have ended, exactly what is declared runs, and every node has its newest plan.
+//!
+//! Plans are sent only when their generation changes. So a plan that changes without its generation would never arrive.
+
+use crate::{
+    Violation,
+    hosts::machine::{Machine, Stage},
+};
+use domain::{
+    NodeHealth, State, node_plans,
+    state::{Instance, InstanceState},
+};
+use types::{
+    NodeId,
+    plan::{NodePlan, NodeRole},
+};
+
+/// The invariant's name.
+pub const NAME: &str = "converges";
+
+fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation::new(NAME, what())) }
+}
+
+/// Checks that the cluster has converged. `dead` never returns, so the log keeps what was given up there. `log` is the
+/// identity of the log.
+pub(crate) fn check(
+    state: &State,
+    machines: &[Machine],
+    dead: Option<NodeId>,
+    log: &str,
+) -> Result<(), Violation> {
+    let counts = |instance: &Instance| Some(instance.node) != dead;
+    for (id, env) in &state.envs {
+        ensure(env.rolling.is_none(), || format!("a deploy of {id} is under way"))?;
+        for (process, wanted) in state.wanted(env) {
+            let count = state
+                .instances_of(*id)
+                .filter(|(_, found)| found.process == process && counts(found))
+                .count();
+            ensure(count == wanted as usize, || format!("{id} has {count} of {process} and wants {wanted}"))?;
+        }
+    }
+    for (id, instance) in &state.instances {
+        // Nothing replaces what a failed first deploy has left, so it stays until its node is confirmed as lost.
+        let is_left_over =
+            state.envs[&instance.env].serving.is_none() && !state.scheduler.is_lost(instance.node);
+        let is_settled = match counts(instance) {
+            true => instance.state == InstanceState::Ready,
+            false => !instance.is_live() || is_left_over,
+        };
+        ensure(is_settled, || format!("{id} is {:?}", instance.state))?;
+    }
+    for machine in machines.iter().filter(|machine| Some(machine.id) != dead) {
+        let name = &machine.name;
+        ensure(state.nodes[&machine.id].health == NodeHealth::Reachable, || format!("{name} is offline"))?;
+        let running = machine.processes.iter().map(|(id, process)| (*id, process.stage));
+        let declared = state.instances_on(machine.id).map(|(id, _)| (id, Stage::Ready));
+        ensure(running.eq(declared), || format!("{name} does not run what is placed there"))?;
+        machine.roles.iter().try_for_each(|role| check_plan(state, machine, *role, log))?;
+    }
+    let alerts = &state.scheduler.alerts;
+    ensure(alerts.is_empty(), || format!("alerts are raised: {alerts:?}"))
+}
+
+/// Checks that a role of a machine has the plan that the state gives now.
+pub(crate) fn check_plan(
+    state: &State,
+    machine: &Machine,
+    role: NodeRole,
+    log: &str,
+) -> Result<(), Violation> {
+    let name = &machine.name;
+    if role == NodeRole::Edge {
+        let (has, due) = (&machine.routes.routes, node_plans::edge_plan_of(state, log, machine.id).routes);
+        return ensure(*has == due, || format!("the edge of {name} has {has:?} and not {due:?}"));
+    }
+    let (Some(has), Some(due)) = (&machine.plan, node_plans::node_plan(state, log, machine.id)) else {
+        return ensure(false, || format!("{name} has no plan"));
+    };
+    // No plan is made for these alone.
+    let due = NodePlan { kept_images: has.kept_images.clone(), ..due };
+    ensure(*has == due, || format!("the agent of {name} has {has:?} and not {due:?}"))
+}

@@ -1,0 +1,35 @@
+//! `route_is_never_crossed`: whatever listens at an address of a stored plan belongs to the environment that the plan
+//! means, however old that plan is. This holds for the routes of edges, and for the IPv6 addresses of internal names.
+
+use crate::{Violation, hosts::machine::Machine};
+use std::{collections::BTreeMap, net::IpAddr};
+use types::{EnvId, plan::InstanceSpec};
+
+/// The invariant's name.
+pub const NAME: &str = "route_is_never_crossed";
+
+/// Follows every address in every stored plan to the process that has it.
+pub(crate) fn check(machines: &[Machine]) -> Result<(), Violation> {
+    let running = machines.iter().flat_map(|machine| machine.processes.values());
+    let listeners: BTreeMap<IpAddr, &InstanceSpec> =
+        running.map(|process| (process.spec.address.into(), &process.spec)).collect();
+    for machine in machines {
+        let routed = machine
+            .routes
+            .routes
+            .values()
+            .flat_map(|route| route.backends.iter().map(|backend| (route.env, backend.address.ip())));
+        let named = machine.plan.iter().flat_map(|plan| &plan.remote.envs).flat_map(|(env, remote)| {
+            remote.instances.iter().map(|instance| (*env, IpAddr::from(instance.address)))
+        });
+        let foreign = |(env, address): (EnvId, IpAddr)| {
+            listeners.get(&address).filter(|spec| spec.env_id != env).map(|spec| (env, address, spec.env_id))
+        };
+        if let Some((env, address, found)) = routed.chain(named).find_map(foreign) {
+            let what =
+                format!("{} sends what is for {env} to {address}, where {found} listens", machine.name);
+            return Err(Violation::new(NAME, what));
+        }
+    }
+    Ok(())
+}
