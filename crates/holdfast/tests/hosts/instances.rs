@@ -1,0 +1,188 @@
+//! Names and isolation of instances on different hosts. Connections are made in the network namespaces of instances.
+
+use crate::scene::directory;
+use demo::{Cli, Hosts, Outcome, Site};
+use rustix::{
+    process::{Pid, Signal, kill_process},
+    thread::{LinkNameSpaceType, move_into_link_name_space},
+};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::ErrorKind,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    os::fd::AsFd,
+    path::Path,
+    time::Duration,
+};
+
+/// The port that the demo app listens on, with both families.
+const HTTP: u16 = 8080;
+/// A declared port that the test listens on, with IPv4 only.
+const IPV4_ONLY: u16 = 9000;
+/// The types of DNS records.
+const A: u8 = 1;
+const AAAA: u8 = 28;
+
+/// A running instance.
+#[derive(Clone, Copy)]
+struct Instance {
+    pid: u32,
+    address: Ipv6Addr,
+}
+
+impl Instance {
+    fn find(hosts: &Hosts, app: &str, at: usize) -> Outcome<Self> {
+        hosts.wait(&format!("an instance of {app} on host {at}"), || {
+            let rows = hosts.instances(app).ok()?;
+            hosts.running(at).iter().find_map(|running| {
+                let row = rows.iter().find(|row| row["id"] == running.instance.as_str())?;
+                Some(Self { pid: running.main().pid, address: row["address"].as_str()?.parse().ok()? })
+            })
+        })
+    }
+
+    fn inside<T: Send>(self, act: impl FnOnce() -> T + Send) -> T {
+        let there = move || {
+            let namespace = fs::File::open(format!("/proc/{}/ns/net", self.pid)).expect("it runs");
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may");
+            act()
+        };
+        std::thread::scope(|scope| scope.spawn(there).join().expect("it does not panic"))
+    }
+
+    fn connect(self, to: impl Into<SocketAddr>, timeout: Duration) -> Result<(), ErrorKind> {
+        let to = to.into();
+        self.inside(|| TcpStream::connect_timeout(&to, timeout)).map(drop).map_err(|error| error.kind())
+    }
+
+    /// The addresses that its resolver answers with.
+    fn resolve(self, name: &str, kind: u8) -> BTreeSet<IpAddr> {
+        let settings =
+            fs::read_to_string(format!("/proc/{}/root/etc/resolv.conf", self.pid)).expect("a file");
+        let resolver: Ipv4Addr =
+            settings.split_whitespace().nth(1).expect("a server").parse().expect("valid");
+        let mut query = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+        for label in name.split('.') {
+            query.push(label.len() as u8);
+            query.extend(label.as_bytes());
+        }
+        query.extend([0, 0, kind, 0, 1]);
+        let (mut answer, socket) =
+            ([0; 512], self.inside(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket"));
+        socket.set_read_timeout(Some(Hosts::SOON)).expect("set");
+        socket.send_to(&query, (resolver, 53)).expect("sent");
+        let length = socket.recv(&mut answer).expect("an answer");
+        // Each record has 12 bytes before its address.
+        let records = answer[query.len()..length].chunks(if kind == A { 16 } else { 28 });
+        let address = |record: &[u8]| match <[u8; 4]>::try_from(&record[12..]) {
+            Ok(bytes) => IpAddr::from(bytes),
+            Err(_) => IpAddr::from(<[u8; 16]>::try_from(&record[12..]).expect("an address")),
+        };
+        records.take(usize::from(answer[7])).map(address).collect()
+    }
+}
+
+/// `rules`: more lines for the process `web`, and further tables.
+fn deploy(hosts: &Hosts, app: &str, rules: &str) -> Outcome {
+    let image = hosts.dir().join("image");
+    let manifest = format!(
+        r#"schema = 1
+app = "{app}"
+image = {{ ref = "oci:{}:v1" }}
+deploy = {{ stable = "200ms" }}
+[processes.web]
+memory = "64Mi"
+cpu = 0.1
+ports = [{{ name = "http", port = {HTTP} }}, {{ name = "old", port = {IPV4_ONLY} }}]
+health = {{ type = "http", port = "http", path = "/ready", interval = "500ms", timeout = "20s" }}
+{rules}
+"#,
+        image.display()
+    );
+    hosts.apply(&manifest, &[])?.executed().map(drop)
+}
+
+/// Freezes the server, the agents and the edges. Resolvers, relays and tunnels go on.
+fn freeze_roles(hosts: &Hosts) {
+    let mut agents = 0;
+    for process in (0..2).flat_map(|at| hosts.host(at).processes()) {
+        let line = fs::read_to_string(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+        let role = line.split('\0').nth(1).unwrap_or_default();
+        if ["up", "join", "server", "agent", "edge"].contains(&role) {
+            kill_process(Pid::from_raw(process.pid.cast_signed()).expect("a process"), Signal::STOP)
+                .expect("ours");
+            agents += usize::from(role == "agent");
+        }
+    }
+    assert_eq!(agents, 2);
+}
+
+/// A host that uses a part of the IPv4 range cannot join.
+fn assert_overlap_is_refused(hosts: &Hosts) -> Outcome {
+    hosts.host(2).shell("ip route add 10.91.200.0/24 dev eth0")?;
+    let mut join = hosts.program(2, env!("CARGO_BIN_EXE_holdfast"));
+    join.args(["join", &hosts.url(), "--foreground", "--token", &hosts.join_token()?, "--data-dir"]);
+    let refused = Cli::run(join.arg(hosts.data(2)), "")?.executed().expect_err("it overlaps").to_string();
+    assert!(refused.contains("10.91.0.0/16 overlaps with 10.91.200.0/24 (on eth0)"), "{refused}");
+    Ok(())
+}
+
+#[test]
+fn instances_on_two_hosts_find_each_other_and_stay_isolated() -> Outcome {
+    let dir = directory();
+    let mut site = Site::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path())?;
+    let hosts = &mut site.hosts;
+    hosts.add_flags(0, &["--node-lease", "60s", "--ipv4-range", "10.91.0.0/16", "--ipv6-range", "fd77::/48"]);
+    hosts.add_flags(1, &["--roles", "agent", "--label", "disk=ssd"]);
+    hosts.start(0)?;
+    hosts.wait_ready(0)?;
+    // It runs before there is a second host, and so before its host has an IPv4 prefix.
+    deploy(hosts, "blog", "")?;
+    hosts.start(1)?;
+    hosts.wait_ready(1)?;
+    deploy(hosts, "shop", "replicas = 2\nplacement = { one_per_host = true }")?;
+    let grant = "placement = { require = { disk = \"ssd\" } }\n[network]\nallow_from = [\"shop/prod\"]";
+    deploy(hosts, "db", grant)?;
+    assert_overlap_is_refused(hosts)?;
+    let (blog, shop) = (Instance::find(hosts, "blog", 0)?, Instance::find(hosts, "shop", 0)?);
+    let (far_shop, db) = (Instance::find(hosts, "shop", 1)?, Instance::find(hosts, "db", 1)?);
+    assert_eq!(db.address.segments()[..3], [0xfd77, 0, 0]);
+    let _old = db.inside(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, IPV4_ONLY))).expect("a listener");
+    let both = BTreeSet::from([shop.address.into(), far_shop.address.into()]);
+    hosts.wait("names of remote instances, and the relay", || {
+        let is_named = [shop, far_shop].iter().all(|one| one.resolve("web.internal", AAAA) == both);
+        let is_relayed = shop.connect((db.address, IPV4_ONLY), Duration::from_secs(2)).is_ok();
+        (is_named && is_relayed && !shop.resolve("web.db.internal", A).is_empty()).then_some(())
+    })?;
+
+    freeze_roles(hosts);
+    assert_eq!(shop.resolve("web.db.internal", AAAA), [db.address.into()].into());
+    let ipv4 = shop.resolve("web.db.internal", A).pop_first().expect("an address");
+    assert!(ipv4.to_string().starts_with("10.91.4."), "{ipv4}");
+    let of_db =
+        [IpAddr::V6(db.address), ipv4].map(|ip| [HTTP, IPV4_ONLY].map(|port| SocketAddr::new(ip, port)));
+    let of_shop = [A, AAAA].into_iter().flat_map(|kind| far_shop.resolve("web.internal", kind));
+    let of_shop: Vec<_> = of_shop.map(|ip| (far_shop, SocketAddr::new(ip, HTTP))).collect();
+    assert_eq!(of_shop.len(), 4);
+    for (from, to) in of_db.as_flattened().iter().map(|to| (shop, *to)).chain(of_shop) {
+        assert_eq!(from.connect(to, Hosts::SOON), Ok(()), "to {to}");
+    }
+    let service = hosts.host(1).inside(|| TcpListener::bind("[::]:0")).expect("a service of the host");
+    let host = Ipv6Addr::from_bits(db.address.to_bits() >> 64 << 64 | 1);
+    let service = SocketAddr::from((host, service.local_addr().expect("bound").port()));
+    let closed = of_db.as_flattened().iter().map(|to| (blog, *to));
+    for (from, to) in closed.chain([(db, (shop.address, HTTP).into()), (shop, service)]) {
+        let refused = [Err(ErrorKind::PermissionDenied), Err(ErrorKind::HostUnreachable)];
+        assert!(refused.contains(&from.connect(to, Hosts::SOON)), "to {to}");
+    }
+
+    // As if the sender had a newer plan than the receiver, which must neither admit nor refuse the connection.
+    let table = demo::table_of(&hosts.data(0).join("agent"));
+    hosts.host(0).nft(&format!("insert rule inet {table} to_remote accept"));
+    for to in [of_db[0][1], of_db[1][0]] {
+        assert_eq!(blog.connect(to, Duration::from_secs(1)), Err(ErrorKind::TimedOut), "to {to}");
+    }
+    assert_eq!(shop.connect(service, Hosts::SOON), Err(ErrorKind::PermissionDenied));
+    Ok(())
+}

@@ -1,0 +1,225 @@
+//! `holdfast join`, and the way in from outside: `holdfast dns` and `holdfast doctor`.
+
+use crate::scene::{Scene, directory};
+use demo::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Way};
+use std::{fs, path::Path, process::Command};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_holdfast");
+const HOST: &str = "demo.example";
+/// The IPv6 addresses of host 0 and of the client.
+const SIX: [&str; 2] = ["2001:db8:77::1", "2001:db8:77::99"];
+
+/// `holdfast join --foreground` on host 1, after `prefix`.
+fn join(hosts: &Hosts, prefix: &[&str], arguments: &[&str]) -> Command {
+    let mut command = hosts.program(1, "env");
+    command.args(prefix).args([BINARY, "join", "--foreground"]).args(arguments);
+    command
+}
+
+/// Runs a join that must be refused for this reason.
+#[track_caller]
+fn assert_refused(hosts: &Hosts, prefix: &[&str], arguments: &[&str], why: &str) {
+    let mut command = join(hosts, &[&["timeout", "60"], prefix].concat(), arguments);
+    let said = Cli::run(&mut command, "").expect("it runs");
+    assert!(![0, 124].contains(&said.code) && said.stderr.contains(why), "{why}: {said:?}");
+}
+
+/// Starts a join, and waits until it says that the node is ready.
+fn joined(hosts: &Hosts, log: &str, arguments: &[&str]) -> Outcome<Process> {
+    let mut process = Process::start(hosts.dir(), log, &mut join(hosts, &[], arguments))?;
+    let log = process.log().to_owned();
+    process.wait_until("the node to be ready", Hosts::SOON, || {
+        fs::read_to_string(&log).ok()?.contains("node h1 is ready: agent, edge").then_some(())
+    })?;
+    Ok(process)
+}
+
+#[test]
+fn a_host_joins_with_the_printed_command_and_bad_input_names_its_cause() -> Outcome {
+    let dir = directory();
+    let mut hosts = Hosts::new(Path::new(BINARY), dir.path(), 2)?;
+    hosts.start(0)?;
+    let printed = hosts.cli(&["nodes", "join-token"])?.executed()?.stdout;
+    let command =
+        printed.lines().find_map(|line| line.strip_prefix("sudo holdfast join ")).expect("a command");
+    let [url, "--token", token] = command.split(' ').collect::<Vec<_>>()[..] else { panic!("{printed}") };
+    assert_eq!(url, hosts.url());
+    let base = [url, "--token", token, "--data-dir", "h1"];
+    let with = |more: &[&'static str]| [&base[..], more].concat();
+
+    let short = hosts.json(&["nodes", "join-token", "--expires-in", "1s"])?;
+    let short = short["result"]["secret"].as_str().expect("a token");
+    assert_refused(&hosts, &["faketime", "-f", "+10m"], &base, "this machine's clock is ");
+    assert_refused(
+        &hosts,
+        &[],
+        &["https://10.77.0.1:1", "--token", token, "--timeout", "1s"],
+        "cannot reach",
+    );
+    // The wait for the server has outlasted the short token.
+    assert_refused(&hosts, &[], &[url, "--token", short], "the join token expired at");
+    assert_refused(&hosts, &[], &with(&["--name", "h0"]), "the name h0 is taken by another node");
+    let (pending, identity) = (hosts.data(1).join("joining.toml"), hosts.data(1).join("node.toml"));
+    let begun = fs::read(&pending).expect("the credential is stored before it is sent");
+
+    // None of these has spent the token.
+    let flags = with(&["--name", "h1", "--zone", "north", "--label", "disk=ssd", "--reserve-memory", "64Mi"]);
+    let first = joined(&hosts, "first", &flags)?;
+    let (node, other) = (hosts.node(1)?, hosts.node(0)?);
+    assert_eq!(node["labels"], serde_json::json!({ "disk": "ssd", "zone": "north" }));
+    let memory = |node: &serde_json::Value| {
+        serde_json::from_value::<types::ByteSize>(node["capacity"]["memory"].clone()).expect("a size").bytes()
+    };
+    assert_eq!(memory(&other) - memory(&node), 64 << 20);
+    for part in ["cmdline", "environ"] {
+        let text = fs::read(format!("/proc/{}/{part}", first.pid())).expect("it runs");
+        assert!(!String::from_utf8_lossy(&text).contains(token), "the token is in its {part}");
+    }
+    first.terminate(Hosts::SOON)?;
+    assert_refused(&hosts, &[], &[url, "--token", token, "--name", "h2"], "the join token was used already");
+
+    // As if it was killed after the server had enrolled it, and before it had stored the answer.
+    fs::remove_file(&identity).and_then(|()| fs::write(&pending, begun)).expect("restored");
+    let _second = joined(&hosts, "second", &flags)?;
+    assert_eq!(hosts.node(1)?["id"], node["id"]);
+    hosts.wait("both hosts to be listed as ready", || {
+        (hosts.cli(&["nodes"]).ok()?.stdout.matches(" ready ").count() == 2).then_some(())
+    })?;
+
+    says(&hosts, &["ok         overlay   2 links between hosts, all up"])?;
+    hosts.cut(1, Traffic::Overlay, Way::Both);
+    says(&hosts, &["attention  overlay   h0 to h1: "]).map(drop)
+}
+
+/// Waits until the doctor, on the client's machine, says all of this. Returns its output.
+fn says(hosts: &Hosts, parts: &[&str]) -> Outcome<String> {
+    let saved = fs::read_to_string(hosts.dir().join("context-h0.toml")).expect("the owner's context");
+    let saved: toml::Table = saved.parse().expect("TOML");
+    let value = |key: &str| saved[key].as_str().expect("text");
+    let server = value("server").replace("127.0.0.1", &hosts.host(0).address().to_string());
+    let mut last = String::new();
+    let said = hosts.wait(&format!("the doctor to say {parts:?}"), || {
+        let mut command = hosts.program(hosts.count(), BINARY);
+        command.args(["doctor", "--server", &server, "--resolver", &resolver(hosts)]);
+        last = Cli::run(command.env("HOLDFAST_TOKEN", value("token")), "").ok()?.stdout;
+        parts.iter().all(|part| last.contains(part)).then(|| last.clone())
+    });
+    said.inspect_err(|_| eprintln!("{last}"))
+}
+
+fn resolver(hosts: &Hosts) -> String {
+    format!("{}:53", hosts.client().address())
+}
+
+/// A DNS server on the client's machine, with the lines of a zone file.
+fn name_server(hosts: &Hosts, zone: &str) -> Outcome<Process> {
+    let mut command = hosts.program(hosts.count(), "dnsmasq");
+    command.args(["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/example/"]);
+    for line in zone.lines() {
+        let [name, _, "IN", _, address] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        command.arg(format!("--host-record={},{address}", name.trim_end_matches('.')));
+    }
+    let mut process = Process::start(hosts.dir(), "dnsmasq", &mut command)?;
+    process.wait_until("its listener", Hosts::SOON, || {
+        (!hosts.client().shell("ss -Hlun sport = :53").ok()?.trim().is_empty()).then_some(())
+    })?;
+    Ok(process)
+}
+
+/// Host 0 with both families, and the app on it.
+fn dual_stack() -> Outcome<Scene> {
+    let mut scene = Scene::new("10s")?;
+    let hosts = &mut scene.hosts;
+    let [own, client] = SIX;
+    hosts.client().shell(&format!("ip address add {client}/64 dev eth0 nodad"))?;
+    hosts
+        .host(0)
+        .shell(&format!("ip address add {own}/64 dev eth0 nodad; ip route add default via {client}"))?;
+    hosts.add_flags(0, &["--tls-listen", "[::]:443", "--acme-resolver", &resolver(hosts)]);
+    hosts.start(0)?;
+    hosts.wait_ready(0)?;
+    apply(hosts, "")?;
+    Ok(scene)
+}
+
+fn apply(hosts: &Hosts, more: &str) -> Outcome {
+    let image = format!("oci:{}:v1", hosts.dir().join("image").display());
+    let manifest = Manifest { image: &image, host: HOST, tcp: 10080, replicas: 1 }.text();
+    hosts.apply(&format!("{manifest}\n{more}"), &["--no-wait"])?.executed().map(drop)
+}
+
+/// Waits until `holdfast dns` prints this zone.
+fn wait_zone(hosts: &Hosts, zone: &str) -> Outcome {
+    hosts.wait(&format!("the records {zone}"), || (hosts.cli(&["dns"]).ok()?.stdout == zone).then_some(()))
+}
+
+#[test]
+fn fm_l1_doctor_says_which_family_of_clients_cannot_get_in() -> Outcome {
+    let scene = dual_stack()?;
+    let (hosts, [own, client]) = (&scene.hosts, SIX);
+    let (four, six) = (format!("{HOST}. 60 IN A 10.77.0.1\n"), format!("{HOST}. 60 IN AAAA {own}\n"));
+    wait_zone(hosts, &format!("{four}{six}"))?;
+    let record = serde_json::json!({ "name": HOST, "ttl": 60, "type": "AAAA", "address": own });
+    assert_eq!(hosts.json(&["dns"])?[1], record);
+    let dns = name_server(hosts, &format!("{four}{six}"))?;
+    let reached = |at: &str| format!("edge h0 at {at}:443 is reachable from here and from the server");
+    let (by_four, by_six) = (reached("10.77.0.1"), reached(&format!("[{own}]")));
+    let said =
+        says(hosts, &[&by_four, &by_six, &format!("ok         dns       {HOST} leads to 10.77.0.1, {own}")])?;
+    assert!(!said.contains("cannot get in"), "{said}");
+
+    hosts
+        .host(0)
+        .nft(&format!("add rule inet cut in ip6 saddr {client} tcp dport 443 reject with tcp reset"));
+    let blocked = format!("IPv6 clients cannot get in through edge h0 at [{own}]:443");
+    says(hosts, &[&by_four, &blocked, "the server reaches it, so a firewall or NAT in between blocks it"])?;
+    hosts.heal();
+
+    apply(hosts, "[network]\nipv4 = false")?;
+    wait_zone(hosts, &six)?;
+    assert!(hosts.cli(&["dns"])?.stderr.contains("clients without IPv6 cannot get in"));
+    says(hosts, &["has an A record for 10.77.0.1, although its environment says ipv4 = false"])?;
+    dns.kill_hard();
+    let _dns = name_server(hosts, &six)?;
+    says(hosts, &[&by_six, &format!("{HOST} leads to {own}\n"), "IPv4-only clients cannot get in"])?;
+
+    // The recovery: the environment asks for IPv4 again, and the record is missing until it is set.
+    apply(hosts, "[network]\nipv4 = true")?;
+    wait_zone(hosts, &format!("{four}{six}"))?;
+    says(hosts, &["has no A record for 10.77.0.1: IPv4-only clients cannot get in"]).map(drop)
+}
+
+#[test]
+fn fm_l2_doctor_names_wrong_and_missing_records_while_the_edges_serve() -> Outcome {
+    let mut scene = dual_stack()?;
+    scene.hosts.add_flags(1, &["--roles", "edge", "--public-address", "10.77.0.2"]);
+    scene.hosts.start(1)?;
+    let hosts = &scene.hosts;
+    let record = |kind: &str, address: &str| format!("{HOST}. 60 IN {kind} {address}\n");
+    let zone = [record("A", "10.77.0.1"), record("A", "10.77.0.2"), record("AAAA", SIX[0])].concat();
+    wait_zone(hosts, &zone)?;
+
+    says(hosts, &[&format!("attention  dns       {HOST} gets no answer from DNS")])?;
+    let [(_, tls), ..] = scene.routes(0)?;
+    hosts.wait("an answer by address", || (hosts.get(&tls, "/").ok()?.status == 200).then_some(()))?;
+
+    assert_eq!(hosts.node(0)?["instances"], serde_json::json!({ "demo/prod/web": 1 }));
+
+    let dns = name_server(hosts, "")?;
+    says(hosts, &[&format!("{HOST} has no A or AAAA record: no client can get in")])?;
+    dns.kill_hard();
+    let dns = name_server(hosts, &[record("A", "10.77.0.1"), record("A", "192.0.2.7")].concat())?;
+    let wrong = [
+        "leads to 192.0.2.7, which is no edge of this cluster: IPv4 clients that try it cannot get in",
+        "has no A record for 10.77.0.2: that edge gets none of its clients",
+        "IPv6-only clients cannot get in",
+    ];
+    says(hosts, &wrong)?;
+    dns.kill_hard();
+
+    let _dns = name_server(hosts, &zone)?;
+    let right = format!("ok         dns       {HOST} leads to 10.77.0.1, 10.77.0.2, {}", SIX[0]);
+    says(hosts, &[&right, "edge h1 at 10.77.0.2:443 is reachable from here and from the server"])?;
+    hosts.host(0).nft("add rule inet cut in udp sport 53 drop");
+    says(hosts, &[&format!("{HOST} (seen from the server) gets no answer from DNS")]).map(drop)
+}

@@ -1,0 +1,196 @@
+//! The tunnel between hosts, without instances. Host 2 has only an edge, and announces an address at which nothing
+//! reaches it, as behind NAT.
+
+use crate::scene::{Scene, directory};
+use demo::{Hosts, Outcome, Traffic, net::Way};
+use serde_json::Value;
+use std::{
+    io::{Read as _, Write as _},
+    net::{Ipv6Addr, TcpListener, TcpStream},
+    path::Path,
+};
+
+/// The name of a host's tunnel, in a shell.
+const INTERFACE: &str = "$(ip -brief link | grep -o '^hfw[0-9a-f]*')";
+
+/// A part of the configuration of a host's tunnel.
+fn wg(hosts: &Hosts, at: usize, part: &str) -> Outcome<String> {
+    hosts.host(at).shell(&format!("wg show {INTERFACE} {part}")).map(|text| text.trim().to_owned())
+}
+
+fn start(dir: &Path) -> Outcome<Hosts> {
+    let mut hosts = Hosts::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir, 3)?;
+    hosts.add_flags(2, &["--roles", "edge", "--advertise", "192.0.2.9"]);
+    hosts.start_all()?;
+    wait_for_links(&hosts)?;
+    Ok(hosts)
+}
+
+/// The link from one host to another; null if it is not reported.
+fn link(hosts: &Hosts, from: usize, to: usize) -> Value {
+    let links = hosts.node(from).ok().and_then(|node| node["links"].as_array().cloned()).unwrap_or_default();
+    links.into_iter().find(|link| link["peer"] == Hosts::name(to).as_str()).unwrap_or_default()
+}
+
+fn wait_for_links(hosts: &Hosts) -> Outcome {
+    hosts.wait("all six links to be up and measured", || {
+        let links = hosts.json(&["nodes", "links"]).ok()?;
+        let is_good = |link: &&Value| link["error"].is_null() && link["mtu"] == 1420;
+        (links.as_array()?.iter().filter(is_good).count() == 6).then_some(())
+    })
+}
+
+/// The address of a host in the overlay.
+fn address(hosts: &Hosts, at: usize) -> Ipv6Addr {
+    let identity = std::fs::read_to_string(hosts.data(at).join("node.toml")).expect("an identity");
+    let identity: toml::Table = identity.parse().expect("TOML");
+    let prefix: Ipv6Addr = identity["prefix"].as_str().and_then(|text| text.parse().ok()).expect("a prefix");
+    Ipv6Addr::from_bits(prefix.to_bits() | 1)
+}
+
+/// Both ends of a TCP connection through the tunnel.
+struct Connection(TcpStream, TcpStream);
+
+impl Connection {
+    fn open(hosts: &Hosts, from: usize, to: usize) -> Outcome<Self> {
+        let listener = hosts.host(to).inside(|| TcpListener::bind("[::]:0")).expect("a port");
+        let target = (address(hosts, to), listener.local_addr().expect("an address").port()).into();
+        let connect = || TcpStream::connect_timeout(&target, Hosts::SOON / 60).ok();
+        let client = hosts.wait("a connection through the tunnel", || hosts.host(from).inside(connect))?;
+        let own = client.local_addr().expect("an address");
+        assert_eq!(own.ip(), address(hosts, from));
+        // An attempt that timed out may have left a connection in the queue.
+        let mut accepted = listener.incoming().flatten();
+        let server = accepted.find(|server| server.peer_addr().is_ok_and(|peer| peer == own));
+        Ok(Self(client, server.expect("the other end")))
+    }
+
+    /// Sends several full packets in each direction.
+    fn exchange(&self) {
+        for (mut from, mut to) in [(&self.0, &self.1), (&self.1, &self.0)] {
+            to.set_read_timeout(Some(Hosts::SOON)).expect("a timeout");
+            from.write_all(&[7; 8000]).expect("the connection is open");
+            to.read_exact(&mut [0; 8000]).expect("the bytes arrive");
+        }
+    }
+}
+
+fn confirm(hosts: &Hosts, act: &[&str]) -> Outcome {
+    let explained = hosts.json(&[act, &["--explain"]].concat())?;
+    hosts.json(&[act, &["--confirm", explained["token"].as_str().expect("a token")]].concat()).map(drop)
+}
+
+#[test]
+fn a_connection_survives_a_new_key_a_dead_tunnel_and_a_new_address() -> Outcome {
+    let dir = directory();
+    let mut hosts = start(dir.path())?;
+    let connection = Connection::open(&hosts, 1, 2)?;
+    let key = |hosts: &Hosts| wg(hosts, 2, "public-key");
+    let peers = |hosts: &Hosts| wg(hosts, 1, "peers").unwrap_or_default();
+
+    let old = key(&hosts)?;
+    hosts.cli(&["nodes", "rotate-key", "h2"])?.executed()?;
+    let new = hosts.wait("the new key", || key(&hosts).ok().filter(|new| *new != old))?;
+    connection.exchange();
+    assert!(peers(&hosts).contains(&new) && !peers(&hosts).contains(&old));
+
+    // With the edge paused, nothing repairs the tunnel: its traffic must not take the default route.
+    let (host, peer) = (hosts.host(2), address(&hosts, 1));
+    host.shell("ip -6 route add default dev eth0")?;
+    let paused = host.processes();
+    paused.iter().for_each(|process| process.kill(libc::SIGSTOP));
+    host.shell(&format!("ip link del {INTERFACE}"))?;
+    assert!(
+        host.shell("ip route get 2001:db8::1").is_ok()
+            && host.shell(&format!("ip route get {peer}")).is_err()
+    );
+    paused.iter().for_each(|process| process.kill(libc::SIGCONT));
+    connection.exchange();
+
+    let gateway = hosts.client().address();
+    let renumber = "ip address flush dev eth0; ip address add 10.77.0.99/24 dev eth0";
+    hosts.host(1).shell(&format!("{renumber}; ip route add default via {gateway}"))?;
+    connection.exchange();
+    hosts
+        .wait("the new endpoint", || (hosts.node(1).ok()?["endpoint"] == "10.77.0.99:51820").then_some(()))?;
+
+    // After the reboot host 1 has its first address again, and reaches no server.
+    hosts.kill_all()?;
+    hosts.start(0)?;
+    hosts.cut_between(1, 0, Traffic::Control, Way::Out);
+    hosts.start(1)?;
+    Connection::open(&hosts, 1, 0)?.exchange();
+    Ok(())
+}
+
+#[test]
+fn links_name_a_blocked_port_and_an_mtu_black_hole_and_a_removed_node_is_no_peer() -> Outcome {
+    let dir = directory();
+    let hosts = start(dir.path())?;
+    for (from, to, longest) in [(0, 1, 1400), (1, 0, 1400), (1, 2, 1000)] {
+        let source = hosts.host(from).address();
+        hosts.host(to).nft(&format!(
+            "add rule inet cut in ip saddr {source} meta l4proto udp ip length > {longest} drop"
+        ));
+    }
+    hosts.cut_between(0, 2, Traffic::Overlay, Way::Both);
+    for expected in
+        ["h2: no answer from h0 at 10.77.0.1:51820", "UDP port 51820 is blocked", "h1: MTU black hole"]
+    {
+        hosts.wait(expected, || hosts.cli(&["nodes"]).ok()?.stderr.contains(expected).then_some(()))?;
+    }
+    // 1400 bytes less 60 of headers, rounded down to WireGuard's padding.
+    for (from, to) in [(0, 1), (1, 0)] {
+        hosts.wait("the smaller MTU", || (link(&hosts, from, to)["mtu"] == 1328).then_some(()))?;
+    }
+    Connection::open(&hosts, 0, 1)?.exchange();
+
+    confirm(&hosts, &["nodes", "disable", "h2"])?;
+    confirm(&hosts, &["nodes", "remove", "h2"])?;
+    hosts.wait("one peer", || (wg(&hosts, 1, "peers").ok()?.lines().count() == 1).then_some(()))
+}
+
+/// Bits per second of `iperf3` between the network namespaces of two processes.
+fn throughput(hosts: &Hosts, (from, to): (u32, u32), address: &str) -> Outcome<f64> {
+    let iperf = |pid| format!("timeout 30 nsenter --net=/proc/{pid}/ns/net iperf3");
+    hosts.client().shell(&format!("{} --server --one-off >/dev/null 2>&1 &", iperf(to)))?;
+    hosts.wait("a result of iperf3", || {
+        let output = hosts.client().shell(&format!("{} --client {address} --time 3 --json", iperf(from)));
+        serde_json::from_str::<Value>(&output.ok()?).ok()?["end"]["sum_received"]["bits_per_second"].as_f64()
+    })
+}
+
+#[test]
+#[ignore = "a measurement: it needs iperf3 and an idle machine"]
+fn throughput_between_instances_and_of_bare_wireguard() -> Outcome {
+    let mut scene = Scene::new("1h")?;
+    scene.hosts.start_all()?;
+    scene.hosts.apply(&scene.manifest("v1", ""), &[])?.executed()?;
+    let hosts = &scene.hosts;
+    wait_for_links(hosts)?;
+    for (at, other) in [(1, 2), (2, 1)] {
+        let (name, peer) = (format!("bare{}x{at}", std::process::id()), hosts.host(other).address());
+        hosts.host(at).shell(&format!(
+            "cd {dir}; umask 077; for at in 1 2; do [ -e key$at ] || wg genkey >key$at; done
+            ip link add {name} type wireguard || wireguard-go {name} >/dev/null 2>&1
+            wg set {name} private-key key{at} listen-port 51900 \
+                peer $(wg pubkey <key{other}) endpoint {peer}:51900 allowed-ips 2001:db8::{other}/128
+            ip address add 2001:db8::{at}/64 dev {name} nodad; ip link set {name} mtu 1420 up",
+            dir = hosts.dir().display()
+        ))?;
+    }
+    let instances = hosts.instances("demo")?;
+    let target = instances.iter().find(|row| row["node"] == "h2").and_then(|row| row["address"].as_str());
+    let (inside, host) = (|at| hosts.running(at)[0].processes[0].pid, |at| hosts.host(at).processes()[0].pid);
+    for _ in 0..5 {
+        let ours = throughput(hosts, (inside(1), inside(2)), target.expect("an instance on host 2"))?;
+        let bare = throughput(hosts, (host(1), host(2)), "2001:db8::2")?;
+        println!(
+            "instances {:.0} Mbit/s, bare {:.0} Mbit/s, ratio {:.2}",
+            ours / 1e6,
+            bare / 1e6,
+            ours / bare
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! Links that are cut, in one direction and in both: rows H1 and H2 of the failure model.
+
+use crate::{
+    page::Page,
+    scene::{Scene, assert_none_failed},
+};
+use demo::{Outcome, Site, Traffic, net::Way};
+
+#[test]
+fn fm_h1_a_host_that_is_cut_off_from_the_control_plane_goes_on_serving() -> Outcome {
+    let scene = Scene::serving("6s")?;
+    scene.deploy_unique(1)?;
+
+    // With room elsewhere its instance is replaced. Its own edge does not learn that until the link is back.
+    let old = scene.ready_on(&[1])?;
+    scene.hosts.cut(1, Traffic::Control, Way::Both);
+    let replaced = scene.hosts.wait("a replacement", || {
+        scene.ready_on(&[0, 2]).ok().filter(|ready| ready.len() == Site::REPLICAS)
+    })?;
+    scene.wait_answers_from(0, &replaced)?;
+    scene.wait_answers_from(1, &old)?;
+    scene.hosts.heal();
+    scene.wait_full_strength(&[0, 2])?;
+    scene.hosts.wait("the old instance to stop", || (scene.hosts_of("demo") == [0, 2]).then_some(()))?;
+    assert_none_failed(&scene.take()?, "cut both ways");
+
+    // Without room it stays in the routes of all edges.
+    scene.hosts.apply(&scene.manifest("v2", "placement.one_per_host = true\n"), &[])?.executed()?;
+    scene.wait_spread()?;
+    let (own, running) = (scene.ready_on(&[1])?, scene.hosts.running(1));
+    for way in [Way::In, Way::Out] {
+        scene.hosts.cut(1, Traffic::Control, way);
+        scene.wait_state(1, "offline")?;
+        Site::EDGES.into_iter().try_for_each(|edge| scene.wait_answers_from(edge, &own))?;
+        assert_eq!(scene.hosts_of("cron"), [1], "a unique process is neither stopped nor started again");
+        scene.hosts.heal();
+        scene.wait_state(1, "active")?;
+        assert_none_failed(&scene.take()?, &format!("cut {way:?}"));
+    }
+    assert_eq!(scene.hosts.running(1), running, "nothing was restarted");
+    Ok(())
+}
+
+#[test]
+fn fm_h2_edges_avoid_hosts_that_they_cannot_reach() {
+    cut_the_overlay(&mut Page::read("overlay-partition")).expect("all steps");
+}
+
+fn cut_the_overlay(page: &mut Page) -> Outcome {
+    // The lease never ends, so whatever helps here is done by the edges alone.
+    let scene = Scene::serving("1h")?;
+    let words = [("NODE", "h2")];
+    let (all, reachable) = (scene.ready_on(&[0, 1, 2])?, scene.ready_on(&[0, 1])?);
+    let behind = scene.ready_on(&[2])?.pop_first().expect("each host has an instance");
+    for way in [Way::In, Way::Out, Way::Both] {
+        scene.hosts.cut(2, Traffic::Overlay, way);
+        Site::EDGES.into_iter().try_for_each(|edge| scene.wait_steady(edge, 30))?;
+        scene.take()?;
+        Site::EDGES.into_iter().try_for_each(|edge| scene.wait_answers_from(edge, &reachable))?;
+        let tally = scene.take()?;
+        assert_none_failed(&tally, &format!("cut {way:?}"));
+        assert_eq!(tally.answers_from(&behind), 0, "the cut has no effect");
+        if way == Way::Both {
+            scene.hosts.wait("the cause to be named", || {
+                page.says("look", &scene.hosts, &words).contains("UDP").then_some(())
+            })?;
+            assert!(page.says("host", &scene.hosts, &words).contains("51820"));
+        }
+        scene.hosts.heal();
+        assert_eq!(scene.wait_full_strength(&[0, 1, 2])?, all, "nothing is replaced");
+    }
+
+    // The link stays down, so the operator moves the instances.
+    scene.hosts.cut(2, Traffic::Overlay, Way::Both);
+    page.walk("drain", &scene.hosts, &words);
+    scene.wait_full_strength(&[0, 1])?;
+    scene.hosts.heal();
+    scene.wait_linked()?;
+    page.walk("over", &scene.hosts, &words);
+    Ok(())
+}
