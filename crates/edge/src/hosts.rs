@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The backends of a silent host are tried last. Probes are counted, not time: an edge that was stalled has sent none,
-//! and so ejects nobody. The reasons are in docs/decisions/0069-silent-hosts.md.
+//! and so ejects no host. The reasons are in docs/decisions/0069-silent-hosts.md.
 
 use crate::{backend::Target, connect, edge::Shared};
 use futures_util::{StreamExt, stream::FuturesUnordered};

@@ -173,10 +173,11 @@ mod armed {
             return;
         };
         if times > 1 {
-            fs::write(file, format!("{name} {} {action}", times - 1)).expect("whoever armed it wrote it too");
+            fs::write(file, format!("{name} {} {action}", times - 1))
+                .expect("the failpoint file is writable");
             return;
         }
-        fs::remove_file(file).expect("whoever armed it wrote it too");
+        fs::remove_file(file).expect("the failpoint file is writable");
         if matches!(action, "panic" | "hang") {
             drop(counting);
             assert!(action == "hang", "a test panics at {name}");

@@ -26,7 +26,7 @@ pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     steps.into_iter().flatten().collect()
 }
 
-/// Raises an alert if there are findings, and clears it if there are none; none if it is so already.
+/// Raises an alert if there are findings, and clears it if there are none. `None` if nothing changes.
 pub fn alert(state: &State, alert: Alert, findings: impl IntoIterator<Item = String>) -> Option<Step> {
     let command = match (listed(findings.into_iter()), state.scheduler.alerts.contains_key(&alert)) {
         _ if state.format < 4 => return None,
