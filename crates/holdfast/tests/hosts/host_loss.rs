@@ -71,3 +71,27 @@ fn fm_a2_hosts_find_each_other_after_a_power_cut_without_a_server() -> Outcome {
     assert_eq!(scene.wait_full_strength(&[0, 1, 2])?, all, "nothing is replaced");
     scene.wait_linked()
 }
+
+#[test]
+fn fm_f1_a_host_that_only_hears_or_only_speaks_is_replaced() -> Outcome {
+    let scene = Scene::serving("6s")?;
+    for way in [Way::In, Way::Out] {
+        let old = scene.ready_on(&[2])?.pop_first().expect("each host has an instance");
+        scene.hosts.cut(2, Traffic::All, way);
+        scene.wait_full_strength(&[0, 1])?;
+        scene.take()?;
+        assert_eq!(scene.hosts.running(2).len(), 1, "its instance runs on behind the cut");
+        scene.hosts.heal();
+        scene.wait_empty(2)?;
+        scene.wait_state(2, "active")?;
+        let tally = scene.take()?;
+        assert_none_failed(&tally, &format!("after the cut {way:?}"));
+        assert_eq!(tally.answers_from(&old), 0, "an instance that was replaced got requests");
+        if way == Way::In {
+            scene.wait_linked()?;
+            scene.hosts.cli(&["restart", "--app", "demo"])?.executed()?;
+            scene.wait_spread()?;
+        }
+    }
+    Ok(())
+}

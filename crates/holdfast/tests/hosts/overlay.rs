@@ -1,7 +1,7 @@
 //! The tunnel between hosts, without instances. Host 2 has only an edge, and announces an address at which nothing
 //! reaches it, as behind NAT.
 
-use crate::scene::{Scene, directory};
+use crate::scene::{Scene, assert_none_failed, directory};
 use demo::{Hosts, Outcome, Traffic, net::Way};
 use serde_json::Value;
 use std::{
@@ -148,6 +148,47 @@ fn links_name_a_blocked_port_and_an_mtu_black_hole_and_a_removed_node_is_no_peer
     confirm(&hosts, &["nodes", "disable", "h2"])?;
     confirm(&hosts, &["nodes", "remove", "h2"])?;
     hosts.wait("one peer", || (wg(&hosts, 1, "peers").ok()?.lines().count() == 1).then_some(()))
+}
+
+#[test]
+fn a_host_behind_nat_serves_also_while_its_agent_is_dead() -> Outcome {
+    let mut scene = Scene::new("1h")?;
+    // The client's machine is its router, and lets only answers in.
+    scene.hosts.client().shell(
+        "ip address add 192.168.9.1/24 dev eth0; echo 1 >/proc/sys/net/ipv4/ip_forward
+        nft 'add table ip nat
+            add chain ip nat out { type nat hook postrouting priority srcnat; }
+            add rule ip nat out ip saddr 192.168.9.0/24 masquerade random
+            add chain ip nat through { type filter hook forward priority 0; }
+            add rule ip nat through ip daddr 192.168.9.0/24 ct state new drop'",
+    )?;
+    let private = "ip -4 address flush dev eth0; ip address add 192.168.9.2/24 dev eth0";
+    scene.hosts.host(2).shell(&format!("{private}; ip route add default via 192.168.9.1"))?;
+    scene.serve()?;
+    scene.wait_spread()?;
+    let router = format!("{}:", scene.hosts.client().address());
+    assert!(wg(&scene.hosts, 1, "endpoints")?.contains(&router), "it is reached through the router");
+
+    let (behind, running) = (scene.ready_on(&[2])?, scene.hosts.running(2));
+    let connection = Connection::open(&scene.hosts, 1, 2)?;
+    let is_agent = |process: &demo::Stamp| {
+        let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+        line.split(|byte| *byte == 0).nth(1) == Some(b"join")
+    };
+    let agent = scene.hosts.host(2).processes().into_iter().find(is_agent).expect("the agent runs");
+    agent.kill(libc::SIGKILL);
+    scene.hosts.wait("the agent to end", || (!is_agent(&agent)).then_some(()))?;
+    assert_none_failed(&scene.take()?, "before the agent's death");
+    connection.exchange();
+    scene.wait_answers_from(1, &behind)?;
+
+    scene.hosts.start(2)?;
+    scene.wait_linked()?;
+    connection.exchange();
+    scene.wait_answers_from(0, &behind)?;
+    assert_none_failed(&scene.take()?, "the agent's restart");
+    assert_eq!(scene.hosts.running(2), running, "nothing was restarted");
+    Ok(())
 }
 
 /// Bits per second of `iperf3` between the network namespaces of two processes.
