@@ -50,6 +50,8 @@ pub(super) struct Tunnel {
     overlaps: BTreeMap<String, String>,
     /// Why the last repair failed.
     error: Option<String>,
+    /// Why the last round of probes could not be sent.
+    probe_error: Option<String>,
 }
 
 impl Tunnel {
@@ -66,6 +68,7 @@ impl Tunnel {
             turn: 0,
             overlaps: BTreeMap::new(),
             error: None,
+            probe_error: None,
         }
     }
 
@@ -199,7 +202,11 @@ impl Tunnel {
         let ids: Vec<NodeId> = self.links.keys().cycle().skip(self.turn).take(count).copied().collect();
         self.turn = (self.turn + count) % self.links.len();
         let probes: Vec<_> = ids.iter().map(|id| (plan.peers[id].address, SMALL)).collect();
-        let pinger = Pinger::open(&self.name, plan.own.address).ok();
+        let pinger = Pinger::open(&self.name, plan.own.address);
+        // Without the interface, the next repair makes it or says why not.
+        let error = pinger.as_ref().err().filter(|_| veth::exists(&self.name));
+        self.probe_error = error.map(|error| format!("cannot probe the links: {error}"));
+        let pinger = pinger.ok();
         let times = match &pinger {
             Some(pinger) => pinger.ping(&probes, round).await,
             None => vec![None; count],
@@ -242,6 +249,8 @@ impl Tunnel {
         links.sort_by_key(|link| (link.is_up(), Reverse(link.loss_percent), link.peer.clone()));
         links.truncate(limits::OVERLAY_LINKS);
         let announcement = announcement.filter(|own| Some(own) != plan.own.announced.as_ref());
-        OverlayReport { announcement, error: self.error.clone(), links, links_down }
+        let error =
+            self.error.clone().or_else(|| self.probe_error.clone().filter(|_| !self.links.is_empty()));
+        OverlayReport { announcement, error, links, links_down }
     }
 }
