@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt::Write, fs};
 
 /// For each crate, the crates of ours it may use. `agent` and `edge` never see `domain` or `log`:
 /// what they obey are plans, and they cannot reach for a policy even by mistake.
-const MAY_USE: [(&str, &[&str]); 20] = [
+const MAY_USE: [(&str, &[&str]); 23] = [
     // A stand-in for a library; no crate here calls it.
     ("base2histogram", &[]),
     ("types", &[]),
@@ -23,11 +23,14 @@ const MAY_USE: [(&str, &[&str]); 20] = [
     ("client", &["types", "api", "formats", "rt"]),
     ("log", &["types", "rt"]),
     // Sees entries, never what is in an event.
-    ("backup", &["types", "rt", "log"]),
+    ("backup", &["types", "rt", "log", "store"]),
+    ("store", &["types"]),
+    ("restic", &["types", "rt", "store"]),
+    ("pool", &["types"]),
     ("server", &["types", "domain", "api", "formats", "rt", "egress", "oci", "acme", "log", "backup"]),
     // Pages know what the API answers, and the server's sessions of browsers.
     ("console", &["types", "domain", "api", "server"]),
-    ("agent", &["types", "api", "rt", "egress", "oci", "client"]),
+    ("agent", &["types", "api", "rt", "egress", "oci", "client", "pool", "restic"]),
     ("edge", &["types", "api", "rt"]),
     (
         "holdfast",
