@@ -105,6 +105,7 @@ id!(/** A release: one canonical manifest with a pinned image. */ ReleaseId, "re
 id!(/** One attempt to bring an environment to a release. */ DeployId, "dep_");
 id!(/** One isolated copy of a process. */ InstanceId, "ins_");
 id!(/** A route from a listener to a process. */ RouteId, "rte_");
+id!(/** A volume on one node. A restore makes a new one. */ VolumeId, "vol_");
 id!(/** A machine that runs an agent, an edge or both. */ NodeId, "nod_");
 id!(/** A bearer token; never the secret itself. */ TokenId, "tok_");
 id!(/** A user of an org. */ PersonId, "per_");

@@ -26,12 +26,13 @@ mod signal;
 mod size;
 mod stages;
 mod time;
+pub mod volume;
 
 pub use config::{ClientId, ConfigKey, LONG_NUMBER, NamespacePath, ValueKind, json_numbers, long_numbers};
 pub use counter::{Epoch, EventId, Generation, Index, Term};
 pub use id::{
     AppId, ChangeId, Correlation, DeployId, EnvId, InstanceId, NamespaceId, NodeId, OrgId, PersonId,
-    ReleaseId, RequestId, RouteId, TokenId, WebhookId,
+    ReleaseId, RequestId, RouteId, TokenId, VolumeId, WebhookId,
 };
 pub use label::{LabelValue, Labels, ZONE_LABEL, labels_text, parse_label};
 pub use name::{Digest, HostName, Name, ParseError, SecretKey};

@@ -10,6 +10,7 @@ mod http;
 mod overlay;
 mod placement;
 mod scheduler;
+mod volumes;
 
 pub use access_log::*;
 pub use acme::*;
@@ -21,6 +22,7 @@ pub use http::*;
 pub use overlay::*;
 pub use placement::*;
 pub use scheduler::*;
+pub use volumes::*;
 
 use crate::{ByteSize, DurationMs, Generation, PortRange};
 
@@ -57,7 +59,7 @@ pub const ELECTION_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The largest body of an HTTP request.
 pub const REQUEST_BODY: ByteSize = ByteSize::from_mib(2);
 /// The newest format of events that this release reads. Events of a format are written once every member reads it.
-pub const EVENT_FORMAT: u32 = 4;
+pub const EVENT_FORMAT: u32 = 5;
 /// Commands that may wait for the sequencer; one more is answered *unavailable*.
 pub const COMMAND_QUEUE: usize = 4096;
 /// Commands decided into one batch of the log.

@@ -4,14 +4,17 @@
 //! the log it is this structure. [`Manifest::check`] holds the rules that need no other state.
 
 mod check;
+mod check_volumes;
 pub mod first;
 mod placement;
 mod route;
+mod volume;
 mod words;
 
 pub use check::Unsound;
 pub use placement::Placement;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
+pub use volume::{BackupPolicy, SnapshotPolicy, Volume};
 pub(crate) use words::as_text;
 pub use words::{EnvLabel, StatusCodes};
 
@@ -326,33 +329,6 @@ pub enum Scheme {
     Http,
     /// Over TLS.
     Https,
-}
-
-/// Storage that outlives instances.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Volume {
-    /// Its name.
-    pub name: Name,
-    /// The process that mounts it.
-    pub process: Name,
-    /// Where it is mounted.
-    pub path: String,
-    /// Its size.
-    pub size: ByteSize,
-    /// When it is backed up.
-    #[serde(default)]
-    pub backup: Option<BackupPolicy>,
-}
-
-/// When a volume is backed up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct BackupPolicy {
-    /// Between two backups.
-    pub every: DurationMs,
-    /// How many are kept.
-    pub keep: u32,
 }
 
 /// Secrets a deploy waits for.

@@ -7,10 +7,11 @@
 use crate::manifest::{Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, is_default};
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
-    MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, StopSignal, Timestamp,
+    MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, StopSignal, Timestamp, VolumeId,
     history::{Adoption, Held},
     network::Remote,
     registry::split_registry,
+    volume::{Mount, NodeVolumes, VolumePlan},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -46,6 +47,9 @@ pub struct NodePlan {
     /// Instances and edges on other nodes.
     #[serde(default, skip_serializing_if = "Remote::is_empty")]
     pub remote: Remote,
+    /// The volumes on the node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<VolumeId, VolumePlan>,
 }
 
 impl NodePlan {
@@ -157,6 +161,9 @@ pub struct InstanceSpec {
     /// What its routes promise of its ports, by the name of the port.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub routed: BTreeMap<Name, RoutedPort>,
+    /// Its volumes. It starts when the plan names it as the writer of each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<Mount>,
 }
 
 /// Which defaults a release was declared under. They are named by the release of Holdfast that began with them.
@@ -450,6 +457,12 @@ pub enum Reason {
     NodeLost,
     /// No server has ever told the configuration that it is to find.
     ConfigMissing,
+    /// It is prepared, and starts when the previous instance has released its volume.
+    VolumeInUse,
+    /// Its volume is still being created or restored, or cannot be mounted.
+    VolumeUnavailable,
+    /// The file system of its volume is damaged.
+    VolumeDamaged,
 }
 
 impl Reason {
@@ -471,6 +484,9 @@ impl Reason {
             Self::SecretsInjectionFailed => "secrets_injection_failed",
             Self::NodeLost => "node_lost",
             Self::ConfigMissing => "config_missing",
+            Self::VolumeInUse => "volume_in_use",
+            Self::VolumeUnavailable => "volume_unavailable",
+            Self::VolumeDamaged => "volume_damaged",
         }
     }
 }
@@ -533,6 +549,9 @@ pub struct Lease {
     /// What images take of the node's disk. Agents only, when it has changed and from time to time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<StoredImages>,
+    /// Room for volumes, and their usage. Agents only; one that does not send it knows no volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<NodeVolumes>,
 }
 
 /// The images on a node.

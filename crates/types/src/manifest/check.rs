@@ -16,7 +16,7 @@ pub struct Unsound {
     pub problem: String,
 }
 
-fn unsound(path: impl Into<String>, problem: impl Into<String>) -> Result<(), Unsound> {
+pub(super) fn unsound(path: impl Into<String>, problem: impl Into<String>) -> Result<(), Unsound> {
     Err(Unsound { path: path.into(), problem: problem.into() })
 }
 
@@ -52,12 +52,7 @@ impl Manifest {
                 );
             }
         }
-        if let Some(volume) = self.volumes.first() {
-            return unsound(
-                "volumes",
-                format!("volume {:?}: volumes are not built yet; leave [[volumes]] out", volume.name),
-            );
-        }
+        self.check_volumes()?;
         if self.secrets.required.len() > limits::SECRETS {
             return unsound("secrets.required", format!("wants at most {} names", limits::SECRETS));
         }

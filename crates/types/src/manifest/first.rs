@@ -5,7 +5,7 @@
 
 use super::{
     Config, DeployPolicy, HealthKind, Image, Manifest, Network, Port, Process, ProxyProtocol, Route,
-    RouteMode, Secrets, Volume,
+    RouteMode, Secrets,
 };
 use crate::{ByteSize, DurationMs, HostName, MilliCpu, Name};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
@@ -18,7 +18,8 @@ struct FirstManifest {
     image: Image,
     processes: BTreeMap<Name, FirstProcess>,
     routes: Vec<FirstRoute>,
-    volumes: Vec<Volume>,
+    /// Always empty.
+    volumes: Vec<u8>,
     secrets: Secrets,
     config: Config,
     deploy: FirstPolicy,
@@ -110,7 +111,7 @@ fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
         image: manifest.image.clone(),
         processes: manifest.processes.iter().map(process).collect::<Option<_>>()?,
         routes: manifest.routes.iter().map(route).collect::<Option<_>>()?,
-        volumes: manifest.volumes.clone(),
+        volumes: manifest.volumes.is_empty().then(Vec::new)?,
         secrets: manifest.secrets.clone(),
         config: manifest.config.clone(),
         deploy: FirstPolicy { deadline: manifest.deploy.deadline, attempts: manifest.deploy.attempts },
@@ -155,7 +156,7 @@ fn widened(first: FirstManifest) -> Manifest {
         image: first.image,
         processes: first.processes.into_iter().map(process).collect(),
         routes: first.routes.into_iter().map(route).collect(),
-        volumes: first.volumes,
+        volumes: Vec::new(),
         secrets: first.secrets,
         config: first.config,
         deploy: DeployPolicy { deadline, attempts, ..DeployPolicy::default() },

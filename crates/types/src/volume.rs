@@ -1,0 +1,265 @@
+//! Volumes, as servers and agents tell each other of them: plans in one direction, reports in the other.
+//!
+//! A volume lives on one node for its whole life. A restore makes a new volume with a new id, which takes the name of
+//! the old one; the old one is fenced. Each volume has a backup repository of its own, so that one agent alone ever
+//! writes to it or prunes it.
+
+use crate::{
+    ByteSize, Digest, DurationMs, EnvId, InstanceId, Timestamp, VolumeId,
+    manifest::{BackupPolicy, SnapshotPolicy},
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt};
+
+/// A volume in an instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The absolute path in the instance.
+    pub path: String,
+    /// Who owns its top directory: `USER` or `USER:GROUP`, as numbers or as names of the image.
+    pub owner: Option<String>,
+}
+
+/// One volume in the plan of its node. A volume that is missing from a plan is left alone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumePlan {
+    /// Its environment.
+    pub env: EnvId,
+    /// For people: `ORG/APP/ENV/NAME`, with `.N` after the name for replicas other than the first.
+    pub label: String,
+    /// What is wanted of it.
+    pub desired: DesiredVolume,
+    /// Its size. It never falls.
+    pub size: ByteSize,
+    /// What it is first filled with. `None` once it was reported ready: it is never made again, empty or otherwise.
+    pub origin: Option<Origin>,
+    /// The one instance that may start with it, when no process of another has it any more.
+    pub writer: Option<InstanceId>,
+    /// How snapshots are made consistent.
+    pub snapshot: SnapshotPolicy,
+    /// When it is backed up and verified.
+    pub backup: Option<BackupPolicy>,
+    /// Requested actions without a result yet, by their numbers, which rise from 1.
+    pub tasks: BTreeMap<u64, Task>,
+}
+
+/// What is wanted of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DesiredVolume {
+    /// It exists and may be used.
+    Active,
+    /// It was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or its repository again.
+    Fenced,
+    /// It is removed from the node with its snapshots. Its backups stay.
+    Deleted,
+}
+
+/// What a new volume is filled with.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    /// Nothing.
+    Empty,
+    /// A snapshot of another volume on the same node.
+    Snapshot {
+        /// That volume.
+        volume: VolumeId,
+        /// [`Snapshot::number`].
+        number: u32,
+    },
+    /// A backup.
+    Backup {
+        /// The URL of its repository.
+        repository: String,
+        /// [`Backup::id`], a prefix of it, or `latest`.
+        id: String,
+        /// The cluster that must have made it, if any. For backups that the log does not know.
+        cluster: Option<String>,
+    },
+}
+
+/// An action that a user asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Task {
+    /// Take a snapshot.
+    Snapshot,
+    /// Delete the snapshot with this number.
+    DeleteSnapshot(u32),
+    /// Make a backup.
+    Backup,
+    /// Restore the newest backup aside and check it.
+    Verify,
+}
+
+/// All that an agent knows of a volume, but for its usage. It is whole, so sending it again changes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeReport {
+    /// Rises with each change. A server ignores a report that is not newer than the last.
+    pub sequence: u64,
+    /// Its condition.
+    pub condition: Condition,
+    /// The size of its file system. Below the planned size while it waits to grow.
+    pub size: ByteSize,
+    /// Why it has not grown to the planned size.
+    pub grow_error: Option<String>,
+    /// Its snapshots, oldest first.
+    pub snapshots: Vec<Snapshot>,
+    /// The backups in its repository, oldest first.
+    pub backups: Vec<Backup>,
+    /// The last backup attempt, if it failed.
+    pub backup_failure: Option<Failure>,
+    /// The last verification, if it failed.
+    pub verify_failure: Option<Failure>,
+    /// The last change of its writer.
+    pub handover: Option<Handover>,
+    /// Results of the newest tasks, by their numbers.
+    pub results: BTreeMap<u64, TaskResult>,
+}
+
+/// The condition of a volume on its node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// It is being created or restored.
+    #[default]
+    Creating,
+    /// It could not be created or restored, for this reason. The agent tries again.
+    Failed(String),
+    /// It can be used.
+    Ready,
+    /// Its file system is damaged or gone, as this text says. It is kept as it is, and not mounted again.
+    Damaged(String),
+    /// Nothing of it is left on the node.
+    Deleted,
+}
+
+/// A snapshot on the volume's node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// Rises from 1 within the volume.
+    pub number: u32,
+    /// When it was taken, by the node's clock.
+    pub at: Timestamp,
+    /// Set if it was taken by itself, before the release with this number first got the volume.
+    pub before_release: Option<u32>,
+    /// The room that is reserved for it.
+    pub size: ByteSize,
+    /// How long writers had to wait.
+    pub pause: DurationMs,
+}
+
+/// A backup: a snapshot in a restic repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backup {
+    /// restic's snapshot id, 64 hex digits.
+    pub id: String,
+    /// The URL of the repository: a directory, or `s3://BUCKET/PREFIX`.
+    pub repository: String,
+    /// It holds all that was written before this time, by the node's clock.
+    pub at: Timestamp,
+    /// The size of the volume then.
+    pub size: ByteSize,
+    /// What it added to the repository.
+    pub added: ByteSize,
+    /// How long it took.
+    pub took: DurationMs,
+    /// The hash of the image's content.
+    pub content: Digest,
+    /// Its last verification that passed; `None` again if a later one found it bad.
+    pub proof: Option<Proof>,
+}
+
+/// A restore aside, whose hash and file system were checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proof {
+    /// When it ended.
+    pub at: Timestamp,
+    /// How long the restore took, without the checks.
+    pub restored_in: DurationMs,
+    /// Whether the app's `verify` command ran too.
+    pub with_command: bool,
+}
+
+/// Something that failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// When.
+    pub at: Timestamp,
+    /// Why, for people.
+    pub error: String,
+}
+
+/// A volume passed from one instance to the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    /// The instance that got it.
+    pub to: InstanceId,
+    /// When that was ready.
+    pub at: Timestamp,
+    /// From the old instance's stop signal until the new one was ready.
+    pub gap: DurationMs,
+}
+
+/// How a task ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TaskResult {
+    /// This snapshot was taken or deleted.
+    Snapshot(u32),
+    /// The backup with this id was made or verified.
+    Backup(String),
+    /// It failed, for this reason.
+    Failed(String),
+}
+
+/// A node's room for volumes and their usage, in its agent's lease. Not events.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeVolumes {
+    /// The sum of sizes of further volumes that would fit. Volumes in `usage` are counted already.
+    pub room: ByteSize,
+    /// Why this node cannot hold volumes at all, such as a missing program.
+    pub unsupported: Option<String>,
+    /// Each volume that has its room.
+    pub usage: BTreeMap<VolumeId, Usage>,
+}
+
+/// How full a volume is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// What its files take.
+    pub used: ByteSize,
+    /// What can still be written.
+    pub free: ByteSize,
+    /// What `used` has risen by in a day, on average over up to a week. `None` until that is known.
+    pub growth_per_day: Option<ByteSize>,
+    /// What the agent does with it now, for people: `backing up, 40 %`.
+    pub activity: Option<String>,
+}
+
+/// Where an org's volumes are backed up to, with the secrets for it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupStore {
+    /// An absolute directory that each node has, or `s3://BUCKET/PREFIX`.
+    pub url: String,
+    /// The password of the repositories.
+    pub password: String,
+    /// Settings and credentials of S3, by the names of their variables: `AWS_ENDPOINT`, `AWS_ACCESS_KEY_ID`, …
+    pub variables: BTreeMap<String, String>,
+}
+
+impl BackupStore {
+    /// The URL of a volume's repository in the store at `url`.
+    pub fn repository(url: &str, volume: VolumeId) -> String {
+        format!("{}/{volume}", url.trim_end_matches('/'))
+    }
+}
+
+impl fmt::Debug for BackupStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupStore").field("url", &self.url).finish_non_exhaustive()
+    }
+}
