@@ -10,50 +10,15 @@
 //! ```
 
 use crate::{key::KeyId, manifest::Whose, sealed};
+use ::store::Location;
+pub use ::store::OpenStoreError;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::{
-    BackoffConfig, ClientOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig,
-    aws::{AmazonS3Builder, S3ConditionalPut},
-    local::LocalFileSystem,
-    path::Path as Name,
+    ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, aws::AmazonS3Builder, path::Path as Name,
 };
-use std::{
-    fmt, fs, io,
-    path::PathBuf,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 use types::{ByteSize, Timestamp, limits};
-
-/// Why a store cannot be used at all.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenStoreError {
-    /// The directory cannot be used.
-    #[error("cannot use the directory {}", dir.display())]
-    Directory {
-        /// It.
-        dir: PathBuf,
-        /// The system error.
-        #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
-    /// The bucket cannot be used.
-    #[error("cannot use {url}; its endpoint, region and credentials are taken from the AWS_… variables")]
-    Bucket {
-        /// Where it is.
-        url: String,
-        /// What is wrong.
-        #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
-    /// It is neither.
-    #[error("{url} is no place for backups: give a directory, or s3://BUCKET or s3://BUCKET/PREFIX")]
-    Unknown {
-        /// What was given.
-        url: String,
-    },
-}
 
 /// Why an object cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -222,6 +187,12 @@ impl fmt::Display for Store {
     }
 }
 
+impl From<Location> for Store {
+    fn from(Location { objects, prefix, shown, dir }: Location) -> Self {
+        Self { inner: objects, prefix, shown, dir, rate: None }
+    }
+}
+
 impl Store {
     /// Opens a directory, or `s3://BUCKET/PREFIX`. Region, endpoint and credentials of a bucket are read from
     /// the environment (`AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`, `AWS_ENDPOINT`; for an
@@ -230,12 +201,7 @@ impl Store {
     /// # Errors
     /// It is neither, or cannot be used. A bucket is not asked yet.
     pub fn open(place: &str) -> Result<Self, OpenStoreError> {
-        match place.split_once("://") {
-            None => Self::directory(place.as_ref()),
-            Some(("file", path)) => Self::directory(path.as_ref()),
-            Some(("s3", _)) => Self::bucket(AmazonS3Builder::from_env(), place),
-            Some(_) => Err(OpenStoreError::Unknown { url: place.into() }),
-        }
+        Location::open(place, AmazonS3Builder::from_env).map(Self::from)
     }
 
     /// The same, but a directory must exist. So a mistyped or unmounted path is an error.
@@ -243,16 +209,7 @@ impl Store {
     /// # Errors
     /// As above, and if there is no such directory.
     pub fn existing(place: &str) -> Result<Self, OpenStoreError> {
-        let dir = match place.split_once("://") {
-            None => place,
-            Some(("file", path)) => path,
-            Some(_) => return Self::open(place),
-        };
-        let failed = |error: io::Error| OpenStoreError::Directory { dir: dir.into(), source: error.into() };
-        if !fs::metadata(dir).map_err(failed)?.is_dir() {
-            return Err(failed(io::ErrorKind::NotADirectory.into()));
-        }
-        Self::directory(dir.as_ref())
+        Location::existing(place, AmazonS3Builder::from_env).map(Self::from)
     }
 
     /// Limits the average rate, in bytes per second.
@@ -274,11 +231,7 @@ impl Store {
     /// # Errors
     /// It cannot be made.
     pub fn directory(dir: &std::path::Path) -> Result<Self, OpenStoreError> {
-        let failed = |source| OpenStoreError::Directory { dir: dir.into(), source };
-        fs::create_dir_all(dir).map_err(|error| failed(error.into()))?;
-        let inner = LocalFileSystem::new_with_prefix(dir).map_err(|error| failed(error.into()))?;
-        let inner = inner.with_fsync(true);
-        Ok(Self { dir: Some(dir.into()), ..Self::on(Arc::new(inner), dir.display().to_string()) })
+        Location::directory(dir).map(Self::from)
     }
 
     /// Opens a bucket with these settings.
@@ -286,36 +239,7 @@ impl Store {
     /// # Errors
     /// Something is missing or cannot be.
     pub fn bucket(builder: AmazonS3Builder, url: &str) -> Result<Self, OpenStoreError> {
-        // An error only means that it was installed before.
-        let _installed_before = rustls::crypto::ring::default_provider().install_default();
-        let failed =
-            |source: object_store::Error| OpenStoreError::Bucket { url: url.into(), source: source.into() };
-        let retry = RetryConfig {
-            backoff: BackoffConfig::default(),
-            max_retries: limits::BACKUP_RETRIES,
-            retry_timeout: limits::BACKUP_RETRY.into(),
-        };
-        let (bucket, prefix) =
-            match url.strip_prefix("s3://").map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
-                Some((bucket, prefix)) if !bucket.is_empty() => (bucket, prefix),
-                _ => return Err(OpenStoreError::Unknown { url: url.into() }),
-            };
-        let allow_http = builder.get_config_value(&object_store::aws::AmazonS3ConfigKey::Client(
-            object_store::ClientConfigKey::AllowHttp,
-        ));
-        let options = ClientOptions::new()
-            .with_timeout(limits::BACKUP_CALL.into())
-            .with_connect_timeout(limits::CLIENT_CONNECT.into())
-            .with_allow_http(allow_http.as_deref() == Some("true"));
-        let inner = builder
-            .with_bucket_name(bucket)
-            .with_retry(retry)
-            .with_client_options(options)
-            .with_conditional_put(S3ConditionalPut::ETagMatch)
-            .build()
-            .map_err(failed)?;
-        let prefix = Name::parse(prefix).map_err(|error| failed(error.into()))?;
-        Ok(Self { prefix, ..Self::on(Arc::new(inner), url.into()) })
+        Location::bucket(builder, url).map(Self::from)
     }
 
     /// Any store, shown as `shown`.
@@ -439,31 +363,12 @@ impl Store {
     /// their sizes. Buckets have none.
     pub(crate) fn remove_unfinished(&self, folder: &str, until: Timestamp) -> Result<Vec<u64>, ObjectError> {
         let Some(dir) = self.dir.as_ref().map(|dir| dir.join(folder)) else { return Ok(Vec::new()) };
-        let remove = || -> io::Result<Vec<u64>> {
-            let mut removed = Vec::new();
-            for entry in fs::read_dir(&dir)? {
-                let entry = entry?;
-                // `object_store` uses such names for unfinished files.
-                let name = entry.file_name();
-                let unfinished = name.to_str().and_then(|name| name.rsplit_once('#'));
-                let meta = entry.metadata()?;
-                let written = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-                if unfinished.is_some_and(|(_, end)| end.parse::<u32>().is_ok())
-                    && written <= u128::from(until.as_ms())
-                {
-                    fs::remove_file(entry.path())?;
-                    removed.push(meta.len());
-                }
-            }
-            Ok(removed)
-        };
-        match remove() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        match ::store::remove_unfinished(&dir, until) {
             Err(error) => {
                 let source = object_store::Error::Generic { store: "directory", source: error.into() };
                 Err(self.failed(folder)(source))
             }
-            removed => Ok(removed.unwrap_or_default()),
+            Ok(removed) => Ok(removed),
         }
     }
 

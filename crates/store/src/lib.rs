@@ -1,0 +1,199 @@
+//! Object stores for backups: a directory or S3.
+//!
+//! Backups of the log and of volumes open their stores here, so both take the same URLs and have the same retries and
+//! timeouts. An object that was written is durable, and is there whole or not at all.
+
+use object_store::{
+    BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut},
+    local::LocalFileSystem,
+    path::Path as Name,
+};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::UNIX_EPOCH,
+};
+use types::{Timestamp, limits};
+
+/// Why a store cannot be used at all.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenStoreError {
+    /// The directory cannot be used.
+    #[error("cannot use the directory {}", dir.display())]
+    Directory {
+        /// It.
+        dir: PathBuf,
+        /// The system error.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The bucket cannot be used.
+    #[error("cannot use {url}; its endpoint, region and credentials are taken from the AWS_… variables")]
+    Bucket {
+        /// Where it is.
+        url: String,
+        /// What is wrong.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// It is neither.
+    #[error("{url} is no place for backups: give a directory, or s3://BUCKET or s3://BUCKET/PREFIX")]
+    Unknown {
+        /// What was given.
+        url: String,
+    },
+}
+
+/// An opened directory or bucket.
+#[derive(Clone, Debug)]
+pub struct Location {
+    /// Its objects.
+    pub objects: Arc<dyn ObjectStore>,
+    /// What the names of the objects begin with.
+    pub prefix: Name,
+    /// How it is called in messages.
+    pub shown: String,
+    /// Set if it is a directory.
+    pub dir: Option<PathBuf>,
+}
+
+impl Location {
+    /// Opens a directory, which is created if necessary, or `s3://BUCKET/PREFIX` with these settings.
+    ///
+    /// # Errors
+    /// It is neither, or cannot be used. A bucket is not asked yet.
+    pub fn open(url: &str, settings: impl FnOnce() -> AmazonS3Builder) -> Result<Self, OpenStoreError> {
+        match directory_of(url) {
+            Some(dir) => Self::directory(dir),
+            None => Self::bucket(settings(), url),
+        }
+    }
+
+    /// The same, but a directory must exist. So a mistyped or unmounted path is an error.
+    ///
+    /// # Errors
+    /// As above, and if there is no such directory.
+    pub fn existing(url: &str, settings: impl FnOnce() -> AmazonS3Builder) -> Result<Self, OpenStoreError> {
+        if let Some(dir) = directory_of(url) {
+            let failed =
+                |error: io::Error| OpenStoreError::Directory { dir: dir.into(), source: error.into() };
+            if !fs::metadata(dir).map_err(failed)?.is_dir() {
+                return Err(failed(io::ErrorKind::NotADirectory.into()));
+            }
+        }
+        Self::open(url, settings)
+    }
+
+    /// Opens a directory, and creates it if necessary.
+    ///
+    /// # Errors
+    /// It cannot be made.
+    pub fn directory(dir: &Path) -> Result<Self, OpenStoreError> {
+        let failed = |source| OpenStoreError::Directory { dir: dir.into(), source };
+        fs::create_dir_all(dir).map_err(|error| failed(error.into()))?;
+        let objects = LocalFileSystem::new_with_prefix(dir).map_err(|error| failed(error.into()))?;
+        let (objects, shown) = (Arc::new(objects.with_fsync(true)), dir.display().to_string());
+        Ok(Self { objects, prefix: Name::default(), shown, dir: Some(dir.into()) })
+    }
+
+    /// Opens a bucket with these settings.
+    ///
+    /// # Errors
+    /// Something is missing or cannot be.
+    pub fn bucket(settings: AmazonS3Builder, url: &str) -> Result<Self, OpenStoreError> {
+        // An error only means that it was installed before.
+        let _installed_before = rustls::crypto::ring::default_provider().install_default();
+        let failed =
+            |source: object_store::Error| OpenStoreError::Bucket { url: url.into(), source: source.into() };
+        let retry = RetryConfig {
+            backoff: BackoffConfig::default(),
+            max_retries: limits::BACKUP_RETRIES,
+            retry_timeout: limits::BACKUP_RETRY.into(),
+        };
+        let (bucket, prefix) =
+            match url.strip_prefix("s3://").map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
+                Some((bucket, prefix)) if !bucket.is_empty() => (bucket, prefix),
+                _ => return Err(OpenStoreError::Unknown { url: url.into() }),
+            };
+        let allow_http = settings.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
+        let options = ClientOptions::new()
+            .with_timeout(limits::BACKUP_CALL.into())
+            .with_connect_timeout(limits::CLIENT_CONNECT.into())
+            .with_allow_http(allow_http.as_deref() == Some("true"));
+        let objects = settings
+            .with_bucket_name(bucket)
+            .with_retry(retry)
+            .with_client_options(options)
+            .with_conditional_put(S3ConditionalPut::ETagMatch)
+            .build()
+            .map_err(failed)?;
+        let prefix = Name::parse(prefix).map_err(|error| failed(error.into()))?;
+        Ok(Self { objects: Arc::new(objects), prefix, shown: url.into(), dir: None })
+    }
+}
+
+/// The directory that a URL names, if it names one.
+pub fn directory_of(url: &str) -> Option<&Path> {
+    match url.split_once("://") {
+        None => Some(url.as_ref()),
+        Some(("file", path)) => Some(path.as_ref()),
+        Some(_) => None,
+    }
+}
+
+/// Settings of a bucket from variables that a user gave; the environment of the process is not read.
+///
+/// Others than those below are ignored: they could make the client send a file of the host as a token. Without a key
+/// requests are not signed, since the client would otherwise use the role of the host.
+pub fn settings_from(variables: &BTreeMap<String, String>) -> AmazonS3Builder {
+    use AmazonS3ConfigKey as Key;
+    let mut settings = AmazonS3Builder::new();
+    for (name, value) in variables {
+        let key = match name.as_str() {
+            "AWS_ACCESS_KEY_ID" => Key::AccessKeyId,
+            "AWS_SECRET_ACCESS_KEY" => Key::SecretAccessKey,
+            "AWS_SESSION_TOKEN" => Key::Token,
+            "AWS_REGION" => Key::Region,
+            "AWS_DEFAULT_REGION" => Key::DefaultRegion,
+            "AWS_ENDPOINT" | "AWS_ENDPOINT_URL" => Key::Endpoint,
+            "AWS_VIRTUAL_HOSTED_STYLE_REQUEST" => Key::VirtualHostedStyleRequest,
+            "AWS_ALLOW_HTTP" => Key::Client(ClientConfigKey::AllowHttp),
+            _ => continue,
+        };
+        settings = settings.with_config(key, value);
+    }
+    settings.with_skip_signature(!variables.contains_key("AWS_ACCESS_KEY_ID"))
+}
+
+/// Removes unfinished files of an interrupted writer from a directory, if they were last written by `until`, and returns
+/// their sizes.
+///
+/// # Errors
+/// The directory exists, and cannot be read or changed.
+pub fn remove_unfinished(dir: &Path, until: Timestamp) -> io::Result<Vec<u64>> {
+    let remove = || -> io::Result<Vec<u64>> {
+        let mut removed = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            // `object_store` uses such names for unfinished files.
+            let name = entry.file_name();
+            let unfinished = name.to_str().and_then(|name| name.rsplit_once('#'));
+            let meta = entry.metadata()?;
+            let written = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+            if unfinished.is_some_and(|(_, end)| end.parse::<u32>().is_ok())
+                && written <= u128::from(until.as_ms())
+            {
+                fs::remove_file(entry.path())?;
+                removed.push(meta.len());
+            }
+        }
+        Ok(removed)
+    };
+    match remove() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        removed => removed,
+    }
+}
