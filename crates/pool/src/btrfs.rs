@@ -1,0 +1,164 @@
+//! The ioctls of btrfs that a pool uses. Offsets are those of linux/btrfs.h and linux/btrfs_tree.h.
+
+use crate::sys::{self, field, put};
+use std::{
+    fmt::Write as _,
+    fs::File,
+    io,
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
+    path::PathBuf,
+};
+
+const RESIZE: u32 = 0x5000_9403;
+const SYNC: u32 = 0x9408;
+const SUBVOL_CREATE: u32 = 0x5000_940E;
+const SNAP_DESTROY: u32 = 0x5000_940F;
+const TREE_SEARCH_V2: u32 = 0xC070_9411;
+const INO_LOOKUP: u32 = 0xD000_9412;
+const SNAP_CREATE_V2: u32 = 0x5000_9417;
+const FS_INFO: u32 = 0x8400_941F;
+const GET_LABEL: u32 = 0x8100_9431;
+const SET_LABEL: u32 = 0x4100_9432;
+
+const ROOT_TREE: u64 = 1;
+/// Stands for the subvolume of the descriptor.
+const OWN_TREE: u64 = 0;
+const FIRST_FREE_OBJECT: u64 = 256;
+const ORPHAN_OBJECT: u64 = -5i64 as u64;
+const ORPHAN_ITEM: u32 = 48;
+const EXTENT_DATA: u32 = 108;
+const ROOT_ITEM: u32 = 132;
+
+/// Whether a new snapshot can be written to. The values are its flags.
+#[derive(Clone, Copy)]
+pub(crate) enum Access {
+    Writable = 0,
+    ReadOnly = 2,
+}
+
+/// The items of one object and type in a tree, from leaves that changed in transaction `since` or later.
+struct Search {
+    tree: u64,
+    object: u64,
+    kind: u32,
+    since: u64,
+}
+
+pub(crate) fn create_subvolume(root: &File, name: &str) -> io::Result<()> {
+    with_name(root, SUBVOL_CREATE, name)
+}
+
+/// Its room returns later, when the cleaner has run.
+pub(crate) fn delete_subvolume(root: &File, name: &str) -> io::Result<()> {
+    with_name(root, SNAP_DESTROY, name)
+}
+
+/// Grows the file system to the size of its device.
+pub(crate) fn grow(root: &File) -> io::Result<()> {
+    with_name(root, RESIZE, "max")
+}
+
+/// Atomic, and durable when it returns.
+pub(crate) fn snapshot(source: &File, root: &File, name: &str, access: Access) -> io::Result<()> {
+    let mut arguments = [0; 4096];
+    put(&mut arguments, 0, i64::from(source.as_raw_fd()).to_ne_bytes());
+    put(&mut arguments, 16, (access as u64).to_ne_bytes());
+    put(&mut arguments, 56, name);
+    // SAFETY: the kernel reads one `btrfs_ioctl_vol_args_v2`.
+    unsafe { sys::ioctl(root, SNAP_CREATE_V2, &mut arguments) }.map(drop)
+}
+
+/// Commits the open transaction. It does not wait for cached data, of which a restore can have gigabytes.
+///
+/// Setting the label commits in the calling thread. `BTRFS_IOC_START_SYNC` leaves that to a thread of the kernel, which
+/// misses the request while it ends another commit, and then sleeps for 30 s.
+pub(crate) fn commit(root: &File) -> io::Result<()> {
+    let mut label = [0; 256];
+    // SAFETY: the kernel writes at most `FSLABEL_MAX` bytes.
+    unsafe { sys::ioctl(root, GET_LABEL, &mut label) }?;
+    // SAFETY: the kernel reads `FSLABEL_MAX` bytes.
+    unsafe { sys::ioctl(root, SET_LABEL, &mut label) }.map(drop)
+}
+
+/// Syncs everything, and makes the cleaner look for deleted subvolumes now.
+pub(crate) fn wake_cleaner(root: &File) -> io::Result<()> {
+    // SAFETY: the request has no argument.
+    unsafe { sys::ioctl(root, SYNC, &mut []) }.map(drop)
+}
+
+/// Whether deleted subvolumes still hold room.
+pub(crate) fn is_cleaning(root: &File) -> io::Result<bool> {
+    let mut found = false;
+    Search { tree: ROOT_TREE, object: ORPHAN_OBJECT, kind: ORPHAN_ITEM, since: 0 }
+        .run(root, |_| found = true)?;
+    Ok(found)
+}
+
+/// The directory in sysfs with the counters of allocated bytes.
+pub(crate) fn counters(root: &File) -> io::Result<PathBuf> {
+    let mut info = [0; 1024];
+    // SAFETY: the kernel reads and writes one `btrfs_ioctl_fs_info_args`.
+    unsafe { sys::ioctl(root, FS_INFO, &mut info) }?;
+    let mut id = String::new();
+    for (index, byte) in info[16..32].iter().enumerate() {
+        let dash = if matches!(index, 4 | 6 | 8 | 10) { "-" } else { "" };
+        write!(id, "{dash}{byte:02x}").expect("a string takes any text");
+    }
+    Ok(PathBuf::from(format!("/sys/fs/btrfs/{id}/allocation/mixed")))
+}
+
+/// The bytes of a NOCOW file that are overwritten in place: those written since its subvolume's last snapshot. All
+/// others need new room once, even if that snapshot is deleted.
+pub(crate) fn bytes_in_place(file: &File) -> io::Result<u64> {
+    let number = |item: &[u8], at| u64::from_le_bytes(field(item, at));
+    let mut lookup = [0; 4096];
+    put(&mut lookup, 8, FIRST_FREE_OBJECT.to_ne_bytes());
+    // SAFETY: the kernel reads and writes one `btrfs_ioctl_ino_lookup_args`.
+    unsafe { sys::ioctl(file, INO_LOOKUP, &mut lookup) }?;
+    let subvolume = u64::from_ne_bytes(field(&lookup, 0));
+    let mut last_snapshot = 0;
+    Search { tree: ROOT_TREE, object: subvolume, kind: ROOT_ITEM, since: 0 }
+        .run(file, |item| last_snapshot = number(item, 200))?;
+    let mut bytes = 0;
+    let extents =
+        Search { tree: OWN_TREE, object: file.metadata()?.ino(), kind: EXTENT_DATA, since: last_snapshot };
+    extents.run(file, |item| {
+        let (is_inline, generation) = (item[20] == 0, number(item, 0));
+        if !is_inline && generation > last_snapshot && number(item, 21) != 0 {
+            bytes += number(item, 45);
+        }
+    })?;
+    Ok(bytes)
+}
+
+fn with_name(root: &File, request: u32, name: &str) -> io::Result<()> {
+    let mut arguments = [0; 4096];
+    put(&mut arguments, 8, name);
+    // SAFETY: each request that is passed here reads one `btrfs_ioctl_vol_args`.
+    unsafe { sys::ioctl(root, request, &mut arguments) }.map(drop)
+}
+
+impl Search {
+    fn run(&self, file: &File, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
+        const HEAD: usize = 112;
+        const RESULTS: usize = 64 << 10;
+        let mut buffer = vec![0; HEAD + RESULTS];
+        let mut from = Some(0);
+        while let Some(offset) = from.take() {
+            let key = [self.tree, self.object, self.object, offset, u64::MAX, self.since, u64::MAX];
+            put(&mut buffer, 0, key.map(u64::to_ne_bytes).as_flattened());
+            put(&mut buffer, 56, [self.kind, self.kind, u32::MAX].map(u32::to_ne_bytes).as_flattened());
+            put(&mut buffer, 104, (RESULTS as u64).to_ne_bytes());
+            // SAFETY: the kernel accesses the head, and as many bytes after it as the head says.
+            unsafe { sys::ioctl(file, TREE_SEARCH_V2, &mut buffer) }?;
+            let mut rest = &buffer[HEAD..];
+            for _ in 0..u32::from_ne_bytes(field(&buffer, 64)) {
+                from = u64::from_ne_bytes(field(rest, 16)).checked_add(1);
+                let (item, after) = rest[32..].split_at(u32::from_ne_bytes(field(rest, 28)) as usize);
+                visit(item);
+                rest = after;
+            }
+        }
+        Ok(())
+    }
+}

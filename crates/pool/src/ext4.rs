@@ -1,0 +1,233 @@
+//! The file system in an image: making, checking, mounting, freezing and growing it.
+
+use crate::{
+    btrfs,
+    error::{Context, Error},
+    layout::DATA,
+    limits,
+    program::{self, GIVEN_IMAGE},
+    sys::{self, field, put},
+};
+use rustix::{
+    fs::{Mode, OFlags, StatVfsMountFlags},
+    io::Errno,
+    mount::MountFlags,
+};
+use std::{
+    ffi::OsStr,
+    fs::{self, File, Permissions},
+    io,
+    os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
+    path::Path,
+};
+use types::ByteSize;
+
+// From linux/fs.h and linux/ext4.h.
+const FIFREEZE: u32 = 0xC004_5877;
+const FITHAW: u32 = 0xC004_5878;
+const FITRIM: u32 = 0xC018_5879;
+const RESIZE_FS: u32 = 0x4008_6610;
+const SHUTDOWN: u32 = 0x8004_587D;
+const SHUTDOWN_NOLOGFLUSH: u32 = 2;
+
+/// The block size of all images. Direct I/O on btrfs needs no less.
+const BLOCK: u64 = 4096;
+
+/// Not the host's defaults: a backup must also open on a host whose `e2fsck` is older.
+const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,\
+    large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
+
+/// How full a volume is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// The size of its file system, with the journal and the tables.
+    pub size: ByteSize,
+    /// What its files take.
+    pub used: ByteSize,
+    /// What can still be written.
+    pub free: ByteSize,
+}
+
+/// What the superblock of an image says. Offsets are those of the kernel's documentation of ext4.
+pub(crate) struct Superblock {
+    pub(crate) size: u64,
+    free: u64,
+    overhead: u64,
+    inodes_used: u32,
+    has_errors: bool,
+    /// The next mount will replay the journal, or remove files that were deleted while open.
+    needs_recovery: bool,
+}
+
+/// How much of a file system is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Depth {
+    Full,
+    /// All of it if that is quick, else what the superblock has recorded.
+    BeforeMount,
+}
+
+impl Superblock {
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        let mut bytes = [0; 1024];
+        match sys::open(path)?.read_exact_at(&mut bytes, 1024) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => bytes.fill(0),
+            other => other.context("read", path)?,
+        }
+        let word = |at| u32::from_le_bytes(field(&bytes, at));
+        let blocks = |low, high: u32| (u64::from(high) << 32 | u64::from(word(low))).saturating_mul(BLOCK);
+        if bytes[0x38..0x3A] != [0x53, 0xEF] || word(0x18) != 2 {
+            return Err(Error::Damaged("it has no ext4 superblock with blocks of 4 KiB".to_owned()));
+        }
+        Ok(Self {
+            size: blocks(0x04, word(0x150)),
+            free: blocks(0x0C, word(0x158)),
+            overhead: blocks(0x248, 0),
+            inodes_used: word(0x00).saturating_sub(word(0x10)),
+            has_errors: bytes[0x3A] & 2 != 0 || word(0x194) != 0,
+            needs_recovery: word(0x60) & 4 != 0 || word(0xE8) != 0 || word(0x64) & 0x1_0000 != 0,
+        })
+    }
+
+    /// For an image of `length`.
+    pub(crate) fn usage(&self, length: u64) -> Usage {
+        let size = if fills(self.size, length) { length } else { self.size };
+        // A mounted ext4 holds back a fiftieth, up to 4096 blocks.
+        let held_back = (self.size / BLOCK / 50).min(4096) * BLOCK;
+        let used = self.size.saturating_sub(self.overhead).saturating_sub(self.free);
+        let [size, used, free] = [size, used, self.free.saturating_sub(held_back)].map(ByteSize::from_bytes);
+        Usage { size, used, free }
+    }
+}
+
+/// Makes a file system with an empty `data` directory in an image that is all holes. Uses `scratch` for a moment.
+pub(crate) fn make(image: &File, scratch: &Path) -> Result<(), Error> {
+    let (skeleton, data) = (scratch.join("skeleton"), scratch.join("skeleton").join(DATA));
+    sys::make_dir(&data)?;
+    fs::set_permissions(&data, Permissions::from_mode(0o755)).context("set the mode of", &data)?;
+    let options =
+        "-q -F -T default -b 4096 -I 256 -i 16384 -m 0 -E lazy_itable_init=1,lazy_journal_init=1 -d";
+    let mut arguments: Vec<&OsStr> = options.split(' ').map(OsStr::new).collect();
+    arguments.push(skeleton.as_os_str());
+    arguments.extend(["-O", FEATURES, GIVEN_IMAGE].map(OsStr::new));
+    program::run("mkfs.ext4", &arguments, Some(image))?.success()?;
+    fs::remove_dir_all(&skeleton).context("remove", &skeleton)
+}
+
+/// Checks an image that is not attached, without changing it.
+pub(crate) fn check(path: &Path, depth: Depth) -> Result<(), Error> {
+    let superblock = Superblock::read(path)?;
+    if superblock.has_errors {
+        return Err(Error::Damaged("the kernel has recorded errors in it".to_owned()));
+    }
+    if depth == Depth::BeforeMount && superblock.inodes_used > limits::FULL_CHECK_INODES {
+        return Ok(());
+    }
+    let (image, arguments) = (sys::open(path)?, ["-f", "-n", GIVEN_IMAGE]);
+    if !superblock.needs_recovery {
+        return e2fsck(&arguments, &image);
+    }
+    // `e2fsck -n` skips recovery, and then takes what recovery would mend for damage.
+    e2fsck(&arguments, &recovered_copy(path)?)?;
+    // Until then the blocks count as shared with the copy, and are not overwritten in place.
+    btrfs::commit(&image).context("sync", path)
+}
+
+/// Whether a file system of `size` is all that fits in `length`. A last block group that is too short stays unused.
+pub(crate) fn fills(size: u64, length: u64) -> bool {
+    const GROUP: u64 = 8 * BLOCK * BLOCK;
+    (size..size + BLOCK).contains(&length)
+        || size.is_multiple_of(GROUP) && (size..size + GROUP / 16).contains(&length)
+}
+
+/// A nameless copy of an image, grown to `size`. Resizing in place would not survive a crash.
+pub(crate) fn grown_copy(path: &Path, size: u64) -> Result<File, Error> {
+    check(path, Depth::Full)?;
+    let copy = recovered_copy(path)?;
+    let length = copy.metadata().context("inspect a copy of", path)?.len();
+    program::run("resize2fs", &["-f", GIVEN_IMAGE, &(size / BLOCK).to_string()], Some(&copy))?.success()?;
+    // resize2fs cuts the file to the size of the file system.
+    copy.set_len(length).and_then(|()| copy.sync_all()).context("sync a copy of", path)?;
+    Ok(copy)
+}
+
+/// A nameless copy that shares its blocks with the image, with the journal replayed.
+fn recovered_copy(path: &Path) -> Result<File, Error> {
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    let copy = rustix::fs::open(path.parent().unwrap_or(path), flags, Mode::RUSR | Mode::WUSR);
+    let copy = File::from(copy.context("copy", path)?);
+    rustix::fs::ioctl_ficlone(&copy, sys::open(path)?).context("copy", path)?;
+    e2fsck(&["-p", "-E", "journal_only", GIVEN_IMAGE], &copy)?;
+    Ok(copy)
+}
+
+fn e2fsck(arguments: &[&str], image: &File) -> Result<(), Error> {
+    let ended = program::run("e2fsck", arguments, Some(image))?;
+    // 8 is an operational error, which is also the answer to a superblock or journal that cannot be read.
+    let names_damage = ["superblock", "orrupt", "hecksum"].iter().any(|word| ended.output.contains(word));
+    match ended.code {
+        Some(0 | 1) => Ok(()),
+        Some(code) if code & 4 != 0 || code == 8 && names_damage => Err(Error::Damaged(ended.output)),
+        _ => ended.success(),
+    }
+}
+
+pub(crate) fn mount(device: &Path, target: &Path, flags: MountFlags) -> Result<(), Error> {
+    let flags = flags | MountFlags::NOSUID | MountFlags::NODEV;
+    // Inode tables lie in holes, which read as zeros. There is no `discard`: see `room.rs`.
+    match rustix::mount::mount(device, target, "ext4", flags, c"errors=remount-ro,noinit_itable") {
+        Err(error @ (Errno::UCLEAN | Errno::BADMSG)) => {
+            Err(Error::Damaged(format!("the kernel refuses to mount it: {error}")))
+        }
+        other => other.context("mount", target),
+    }
+}
+
+/// What is wrong with the file system that is mounted at `dir`.
+pub(crate) fn errors(dir: &File, path: &Path) -> Result<Option<String>, Error> {
+    let device = dir.metadata().context("inspect", path)?.dev();
+    let link = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    let device = fs::read_link(&link).context("read", Path::new(&link))?;
+    let counter = Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("errors_count");
+    let count = sys::read_number(&counter)?;
+    if count > 0 {
+        return Ok(Some(format!("the kernel has found errors in it ({count}); see the host's kernel log")));
+    }
+    let flags = rustix::fs::fstatvfs(dir).context("inspect", path)?.f_flag;
+    Ok(flags.contains(StatVfsMountFlags::RDONLY).then(|| "it has become read-only".to_owned()))
+}
+
+/// Returns when all is in the image and consistent. Writers wait until [`thaw`].
+pub(crate) fn freeze(dir: &File) -> io::Result<()> {
+    // SAFETY: the request ignores its argument.
+    unsafe { sys::ioctl(dir, FIFREEZE, &mut [0; 4]) }.map(drop)
+}
+
+/// Does nothing if it is not frozen.
+pub(crate) fn thaw(dir: &File) -> io::Result<()> {
+    // SAFETY: the request ignores its argument.
+    match unsafe { sys::ioctl(dir, FITHAW, &mut [0; 4]) } {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
+        other => other.map(drop),
+    }
+}
+
+/// Turns free blocks into holes of the image.
+pub(crate) fn trim(dir: &File) -> io::Result<()> {
+    let mut range = [0; 24];
+    put(&mut range, 8, u64::MAX.to_ne_bytes());
+    // SAFETY: the kernel reads and writes one `fstrim_range`.
+    unsafe { sys::ioctl(dir, FITRIM, &mut range) }.map(drop)
+}
+
+/// Grows a mounted file system. The journal makes it atomic.
+pub(crate) fn grow_mounted(dir: &File, size: u64) -> io::Result<()> {
+    // SAFETY: the kernel reads one `u64`.
+    unsafe { sys::ioctl(dir, RESIZE_FS, &mut (size / BLOCK).to_ne_bytes()) }.map(drop)
+}
+
+/// Stops all writes at once, and drops what was not synced.
+pub(crate) fn shut_down(dir: &File) -> io::Result<()> {
+    // SAFETY: the kernel reads one `u32`.
+    unsafe { sys::ioctl(dir, SHUTDOWN, &mut SHUTDOWN_NOLOGFLUSH.to_ne_bytes()) }.map(drop)
+}

@@ -1,0 +1,199 @@
+//! The names of everything in a pool's directory. They are the pool's only records.
+//!
+//! ```text
+//! pool.img                  btrfs, preallocated
+//! mnt/                      where it is mounted; each entry is a subvolume with one file, `image`
+//! mnt/ID                    a volume
+//! mnt/ID.7                  its snapshot 7
+//! mnt/ID.backup  ID.aside   temporary: the snapshot of a backup, the copy of a verification
+//! mnt/ID.copy               temporary: a snapshot that is mounted to read its files
+//! mnt/ID.new  ID.aside.new  temporary: being filled
+//! volumes/                  a tmpfs, so that mounting needs no room on the host
+//! volumes/ID  ID.aside      where an image is mounted
+//! ```
+
+use crate::error::{Context, Error, if_exists};
+use std::{
+    fmt, fs,
+    path::{Path, PathBuf},
+};
+use types::VolumeId;
+
+/// How the name of a pool's file begins until it is complete.
+const NEW_FILE: &str = "pool.img.new.";
+/// The file in each subvolume.
+pub(crate) const IMAGE: &str = "image";
+/// A grown copy of it, for the moment before it is renamed.
+pub(crate) const GROWN_IMAGE: &str = "image.grown";
+/// The directory of an image that instances get.
+pub(crate) const DATA: &str = "data";
+
+/// An ext4 image that can be mounted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Image {
+    /// A volume.
+    Volume(VolumeId),
+    /// A temporary copy that belongs to this volume, to verify a backup. It is removed when the pool is next opened.
+    Aside(VolumeId),
+    /// What [`Pool::mount_copy`](crate::Pool::mount_copy) makes of this volume. It is temporary too.
+    Copy(VolumeId),
+}
+
+/// A snapshot of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Snapshot {
+    /// One that is kept until it is deleted.
+    Numbered(u32),
+    /// The one that a backup reads. The next one replaces it, and it is removed when the pool is next opened.
+    Backup,
+}
+
+/// A subvolume of the pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Entry {
+    Ready(Image),
+    New(Image),
+    Snapshot(VolumeId, Snapshot),
+}
+
+/// The directory of a pool.
+#[derive(Debug)]
+pub(crate) struct Layout(pub(crate) PathBuf);
+
+impl From<VolumeId> for Image {
+    fn from(id: VolumeId) -> Self {
+        Self::Volume(id)
+    }
+}
+
+impl fmt::Display for Image {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(id) => write!(f, "{id}"),
+            Self::Aside(id) => write!(f, "{id}.aside"),
+            Self::Copy(id) => write!(f, "{id}.copy"),
+        }
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ready(image) => write!(f, "{image}"),
+            Self::New(image) => write!(f, "{image}.new"),
+            Self::Snapshot(id, Snapshot::Numbered(number)) => write!(f, "{id}.{number}"),
+            Self::Snapshot(id, Snapshot::Backup) => write!(f, "{id}.backup"),
+        }
+    }
+}
+
+impl Entry {
+    fn parse(name: &str) -> Option<Self> {
+        let (id, suffix) = name.split_once('.').unwrap_or((name, ""));
+        let id = id.parse().ok()?;
+        Some(match suffix {
+            "" => Self::Ready(Image::Volume(id)),
+            "aside" => Self::Ready(Image::Aside(id)),
+            "copy" => Self::Ready(Image::Copy(id)),
+            "copy.new" => Self::New(Image::Copy(id)),
+            "new" => Self::New(Image::Volume(id)),
+            "aside.new" => Self::New(Image::Aside(id)),
+            "backup" => Self::Snapshot(id, Snapshot::Backup),
+            number => Self::Snapshot(id, Snapshot::Numbered(number.parse().ok()?)),
+        })
+    }
+
+    pub(crate) fn volume(self) -> VolumeId {
+        match self {
+            Self::Ready(image) | Self::New(image) => {
+                let (Image::Volume(id) | Image::Aside(id) | Image::Copy(id)) = image;
+                id
+            }
+            Self::Snapshot(id, _) => id,
+        }
+    }
+
+    /// Whether all of its size may be written.
+    pub(crate) fn is_writable(self) -> bool {
+        !matches!(self, Self::Snapshot(..) | Self::Ready(Image::Copy(_)))
+    }
+
+    pub(crate) fn is_temporary(self) -> bool {
+        !matches!(self, Self::Ready(Image::Volume(_)) | Self::Snapshot(_, Snapshot::Numbered(_)))
+    }
+
+    /// Its name in messages.
+    pub(crate) fn describe(self) -> String {
+        match self {
+            Self::Snapshot(id, Snapshot::Numbered(number)) => format!("snapshot {number} of volume {id}"),
+            other => format!("volume {other}"),
+        }
+    }
+}
+
+impl Layout {
+    /// The directory, or the nearest one above it that exists.
+    pub(crate) fn nearest(&self) -> &Path {
+        self.0.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("/"))
+    }
+
+    pub(crate) fn file(&self) -> PathBuf {
+        self.0.join("pool.img")
+    }
+
+    /// The name is this process's own: a `mkfs` that has outlived a killed agent opens its file by name.
+    pub(crate) fn new_file(&self) -> PathBuf {
+        self.0.join(format!("{NEW_FILE}{}", std::process::id()))
+    }
+
+    /// Removes the pools that were never finished.
+    pub(crate) fn remove_new_files(&self) -> Result<(), Error> {
+        for found in if_exists(fs::read_dir(&self.0)).context("list", &self.0)?.into_iter().flatten() {
+            let found = found.context("list", &self.0)?;
+            if found.file_name().to_string_lossy().starts_with(NEW_FILE) {
+                fs::remove_file(found.path()).context("remove", &found.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn root(&self) -> PathBuf {
+        self.0.join("mnt")
+    }
+
+    pub(crate) fn subvolume(&self, entry: Entry) -> PathBuf {
+        self.root().join(entry.to_string())
+    }
+
+    pub(crate) fn image(&self, entry: Entry) -> PathBuf {
+        self.subvolume(entry).join(IMAGE)
+    }
+
+    pub(crate) fn mounts(&self) -> PathBuf {
+        self.0.join("volumes")
+    }
+
+    pub(crate) fn mount_point(&self, image: Image) -> PathBuf {
+        self.mounts().join(image.to_string())
+    }
+
+    /// The subvolumes, in order.
+    pub(crate) fn entries(&self) -> Result<Vec<Entry>, Error> {
+        list(&self.root())
+    }
+
+    /// The images that have a mount point.
+    pub(crate) fn mount_points(&self) -> Result<Vec<Image>, Error> {
+        let image = |entry| if let Entry::Ready(image) = entry { Some(image) } else { None };
+        Ok(list(&self.mounts())?.into_iter().filter_map(image).collect())
+    }
+}
+
+fn list(dir: &Path) -> Result<Vec<Entry>, Error> {
+    let mut entries = Vec::new();
+    for found in if_exists(fs::read_dir(dir)).context("list", dir)?.into_iter().flatten() {
+        entries.extend(found.context("list", dir)?.file_name().to_str().and_then(Entry::parse));
+    }
+    entries.sort();
+    Ok(entries)
+}

@@ -1,0 +1,38 @@
+//! A host's volumes: a btrfs pool, ext4 images in it, and their snapshots.
+//!
+//! ```text
+//! instance ─ bind mount ─ ext4 ─ loop ─ image in a subvolume ─ btrfs ─ loop ─ preallocated file ─ the host's disk
+//! ```
+//!
+//! The ext4 image is the hard size, the subvolume is the snapshot in constant time, and the preallocated file is the
+//! reservation (`docs/decisions/0070-volume-pool.md`). What stays true, also when the process is killed at any point:
+//!
+//! - An image under its final name is complete and durable.
+//! - An image has at most one loop device.
+//! - A write within a volume's size finds room, whatever else fills the host's disk.
+//! - A damaged image is reported and left as it is.
+//! - No volume stays frozen.
+//!
+//! The pool keeps no records: the names of its subvolumes and the kernel's mounts are all of its state.
+
+mod btrfs;
+mod error;
+mod ext4;
+mod layout;
+mod limits;
+mod loop_device;
+mod pool;
+mod program;
+mod room;
+mod snapshots;
+mod sys;
+mod volumes;
+
+pub use error::{Error, Fault};
+pub use ext4::Usage;
+pub use layout::{Image, Snapshot};
+pub use pool::{Pool, cut_power, release};
+pub use snapshots::Taken;
+
+/// The name of the pool's directory in an agent's data directory.
+pub const DIRECTORY: &str = "pool";

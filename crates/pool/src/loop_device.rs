@@ -1,0 +1,173 @@
+//! Loop devices with direct I/O that detach themselves when their last user is gone, so that no crash leaks one.
+
+use crate::{
+    error::{Context, Error, if_exists},
+    limits,
+    sys::{self, field, put},
+};
+use std::{
+    fs::{self, File},
+    io,
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
+    path::{Path, PathBuf},
+};
+
+// From linux/loop.h.
+const GET_STATUS64: u32 = 0x4C05;
+const SET_CAPACITY: u32 = 0x4C07;
+const CONFIGURE: u32 = 0x4C0A;
+const CTL_ADD: u32 = 0x4C80;
+const CTL_REMOVE: u32 = 0x4C81;
+const CTL_GET_FREE: u32 = 0x4C82;
+const FLAGS_AUTOCLEAR: u32 = 4;
+const FLAGS_DIRECT_IO: u32 = 16;
+const INFO_BYTES: usize = 232;
+const CONFIG_BYTES: usize = 304;
+
+pub(crate) const CONTROL: &str = "/dev/loop-control";
+
+/// Pools use the devices from this number on. Turning discards off cannot be undone on recent kernels, so it is not
+/// done to the devices that other programs get.
+const FIRST_FOR_POOLS: i32 = 1000;
+
+/// An open loop device. It stays attached at least as long as this lives.
+pub(crate) struct LoopDevice {
+    number: i32,
+    file: File,
+}
+
+/// What a device is for.
+#[derive(Clone, Copy)]
+pub(crate) enum Role {
+    Pool,
+    Image,
+}
+
+impl LoopDevice {
+    /// The device that is attached to this file, whichever mount namespace uses it.
+    pub(crate) fn find(backing: &Path) -> Result<Option<Self>, Error> {
+        let Some(wanted) = if_exists(fs::metadata(backing)).context("inspect", backing)? else {
+            return Ok(None);
+        };
+        let devices = Path::new("/sys/block");
+        for device in fs::read_dir(devices).context("list", devices)? {
+            let device = device.context("list", devices)?;
+            // The path there depends on the mount, so only its last part is of use.
+            let Ok(shown) = fs::read_to_string(device.path().join("loop/backing_file")) else { continue };
+            if Path::new(shown.trim_end()).file_name() != backing.file_name() {
+                continue;
+            }
+            let number = device.file_name().to_str().and_then(|name| name.strip_prefix("loop")?.parse().ok());
+            let Some(number) = number else { continue };
+            let path = node(number);
+            let status = File::open(&path).and_then(|file| {
+                let mut info = [0; INFO_BYTES];
+                // SAFETY: the kernel writes one `loop_info64`.
+                unsafe { sys::ioctl(&file, GET_STATUS64, &mut info) }?;
+                Ok((file, [0, 8].map(|at| u64::from_ne_bytes(field(&info, at)))))
+            });
+            match status {
+                Ok((file, id)) if id == [wanted.dev(), wanted.ino()] => {
+                    return Ok(Some(Self { number, file }));
+                }
+                Ok(_) => {}
+                // It was detached meanwhile.
+                Err(error) if matches!(error.raw_os_error(), Some(libc::ENXIO | libc::ENOENT)) => {}
+                Err(error) => return Err(error).context("inspect", &path),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Attaches a free device. The caller has seen that the file has none.
+    pub(crate) fn attach(backing: &Path, role: Role) -> Result<Self, Error> {
+        let image = sys::open_writable(backing)?;
+        let mut config = [0; CONFIG_BYTES];
+        put(&mut config, 0, image.as_raw_fd().to_ne_bytes());
+        put(&mut config, 4, 4096u32.to_ne_bytes());
+        put(&mut config, 60, (FLAGS_AUTOCLEAR | FLAGS_DIRECT_IO).to_ne_bytes());
+        for attempt in 0..limits::ATTACH_ATTEMPTS {
+            let attached = free_number(role, attempt).and_then(|number| {
+                let file = File::options().read(true).write(true).open(node(number))?;
+                // SAFETY: the kernel reads one `loop_config`.
+                unsafe { sys::ioctl(&file, CONFIGURE, &mut config) }?;
+                Ok(Self { number, file })
+            });
+            match attached {
+                // Another process has taken or removed it.
+                Err(error)
+                    if matches!(error.raw_os_error(), Some(libc::EBUSY | libc::ENXIO | libc::ENOENT)) => {}
+                other => return other.context("attach a loop device to", backing),
+            }
+        }
+        Err(io::Error::other("none is free, or /dev does not show new devices"))
+            .context("attach a loop device to", backing)
+    }
+
+    /// Waits until no device is attached to this file; `name` is for the error.
+    pub(crate) fn wait_detached(backing: &Path, name: &str) -> Result<(), Error> {
+        let is_detached = sys::wait_until(limits::DETACH_WAIT, || Ok(Self::find(backing)?.is_none()))?;
+        if is_detached { Ok(()) } else { Err(Error::InUse(name.to_owned())) }
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        node(self.number)
+    }
+
+    pub(crate) fn number(&self) -> i32 {
+        self.number
+    }
+
+    /// Takes on the present length of the backing file.
+    pub(crate) fn update_size(&self) -> Result<(), Error> {
+        // SAFETY: the request has no argument.
+        unsafe { sys::ioctl(&self.file, SET_CAPACITY, &mut []) }.context("resize", &self.path()).map(drop)
+    }
+
+    /// Keeps discards from punching holes in the backing file.
+    pub(crate) fn refuse_discards(&self) -> Result<(), Error> {
+        let limit = PathBuf::from(format!("/sys/block/loop{}/queue/discard_max_bytes", self.number));
+        if sys::read_number(&limit)? == 0 {
+            return Ok(());
+        }
+        fs::write(&limit, "0").context("write", &limit)
+    }
+}
+
+/// Removes a device that a pool has used, unless it is in use again.
+pub(crate) fn remove(number: i32) {
+    if number >= FIRST_FOR_POOLS {
+        let _ = control(CTL_REMOVE, number);
+    }
+}
+
+fn node(number: i32) -> PathBuf {
+    PathBuf::from(format!("/dev/loop{number}"))
+}
+
+/// A device that may be free.
+fn free_number(role: Role, attempt: i32) -> io::Result<i32> {
+    match role {
+        Role::Pool => match control(CTL_ADD, FIRST_FOR_POOLS + attempt) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(FIRST_FOR_POOLS + attempt),
+            other => other,
+        },
+        Role::Image => match control(CTL_GET_FREE, 0)? {
+            // It may be left over from a pool, without discards.
+            number @ FIRST_FOR_POOLS.. => {
+                remove(number);
+                control(CTL_ADD, -1)
+            }
+            number => Ok(number),
+        },
+    }
+}
+
+fn control(request: u32, number: i32) -> io::Result<i32> {
+    let control = File::options().read(true).write(true).open(CONTROL)?;
+    // SAFETY: the requests of this device take a number, and access no memory.
+    match unsafe { libc::ioctl(control.as_raw_fd(), request as _, libc::c_long::from(number)) } {
+        -1 => Err(io::Error::last_os_error()),
+        result => Ok(result),
+    }
+}

@@ -1,0 +1,199 @@
+//! Snapshots in constant time, while the volume is frozen for a moment.
+
+use crate::{
+    btrfs::{self, Access},
+    error::{Context, Error},
+    ext4,
+    layout::{Entry, Image, Snapshot},
+    loop_device::{LoopDevice, Role},
+    pool::Pool,
+    program,
+    room::Reservation,
+    sys,
+};
+use std::{
+    fs::File,
+    io::Write,
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+use types::{ByteSize, VolumeId};
+
+/// A snapshot that was taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Taken {
+    /// How long writers had to wait.
+    pub pause: Duration,
+    /// The room that it reserved: what was written since the volume's previous snapshot.
+    pub reserved: ByteSize,
+}
+
+/// A process that thaws a volume if this one dies, or drops the guard without dismissing it.
+struct ThawGuard(Child);
+
+impl Pool {
+    /// Takes a snapshot, which holds all that was written before the call. The volume need not be mounted.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoRoom`] if the volume could not be overwritten completely afterwards. [`Error::Damaged`] if its file
+    /// system has met errors.
+    pub fn snapshot(&self, id: VolumeId, which: Snapshot) -> Result<Taken, Error> {
+        let _lock = self.lock(id.into());
+        let (root, entry) = (self.root_with(Entry::Ready(id.into()))?, Entry::Snapshot(id, which));
+        match which {
+            Snapshot::Numbered(_) => self.refuse_existing(entry)?,
+            Snapshot::Backup => self.remove(&root, entry)?,
+        }
+        self.take(&root, entry, Access::ReadOnly)
+    }
+
+    /// Takes a snapshot as [`Image::Copy`], in place of an earlier one, mounts it read-only, and returns the directory
+    /// that instances see of the volume.
+    pub fn mount_copy(&self, id: VolumeId) -> Result<PathBuf, Error> {
+        let copy = Image::Copy(id);
+        let _locks = (self.lock(id.into()), self.lock(copy));
+        let root = self.root_with(Entry::Ready(id.into()))?;
+        self.delete_entries(copy, |entry| entry == Entry::Ready(copy))?;
+        // Writable for the replay of its journal, which the pool's slack covers.
+        self.take(&root, Entry::Ready(copy), Access::Writable)?;
+        self.mount_device(copy, &LoopDevice::attach(&self.image_path(copy), Role::Image)?)?;
+        Ok(self.data_dir(copy))
+    }
+
+    /// The numbers of a volume's snapshots, rising.
+    pub fn snapshots(&self, id: VolumeId) -> Result<Vec<u32>, Error> {
+        self.root()?;
+        let number = |entry| match entry {
+            Entry::Snapshot(of, Snapshot::Numbered(number)) if of == id => Some(number),
+            _ => None,
+        };
+        Ok(self.layout.entries()?.into_iter().filter_map(number).collect())
+    }
+
+    /// The read-only, sparse ext4 image of a snapshot.
+    pub fn snapshot_path(&self, id: VolumeId, which: Snapshot) -> PathBuf {
+        self.layout.image(Entry::Snapshot(id, which))
+    }
+
+    /// Deletes a snapshot, if it is there. Its room returns soon after its image is closed.
+    pub fn delete_snapshot(&self, id: VolumeId, which: Snapshot) -> Result<(), Error> {
+        let _lock = self.lock(id.into());
+        let Some(root) = self.root()? else { return Ok(()) };
+        self.remove(&root, Entry::Snapshot(id, which))?;
+        self.ledger.lock().forget();
+        Ok(())
+    }
+
+    /// Runs `action` while the volume that is mounted at `dir` is frozen, and returns how long that was.
+    pub(crate) fn frozen(
+        &self,
+        id: VolumeId,
+        dir: &File,
+        action: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<Duration, Error> {
+        let path = self.layout.mount_point(id.into());
+        let guard = ThawGuard::start(&path)?;
+        let started = Instant::now();
+        if let Err(error) = ext4::freeze(dir) {
+            // If it is frozen already, that is another program's to undo.
+            guard.dismiss();
+            return Err(error).context("freeze", &path);
+        }
+        let done = action();
+        ext4::thaw(dir).context("thaw", &path)?;
+        let pause = started.elapsed();
+        guard.dismiss();
+        done.map(|()| pause)
+    }
+
+    fn take(&self, root: &File, entry: Entry, access: Access) -> Result<Taken, Error> {
+        let (id, path) = (entry.volume(), self.layout.subvolume(entry));
+        let source = sys::open(&self.layout.subvolume(Entry::Ready(id.into())))?;
+        let take = || btrfs::snapshot(&source, root, &entry.to_string(), access).context("create", &path);
+        let Some(dir) = self.attached(id.into())? else {
+            let (_room, reserved) = self.reserve_snapshot(id)?;
+            return take().map(|()| Taken { pause: Duration::ZERO, reserved });
+        };
+        let mount_point = self.layout.mount_point(id.into());
+        if let Some(text) = ext4::errors(&dir, &mount_point)? {
+            return Err(Error::Damaged(text));
+        }
+        let sync = || rustix::fs::syncfs(&dir).context("sync", &mount_point);
+        sync()?;
+        let (room, reserved) = self.reserve_snapshot(id)?;
+        if entry == Entry::Snapshot(id, Snapshot::Backup)
+            && let Err(error) = ext4::trim(&dir)
+        {
+            tracing::warn!(%error, volume = %id, "cannot trim; the backup may include deleted data");
+        }
+        // What is written out now is not written while writers wait.
+        sync()?;
+        let pause = self.frozen(id, &dir, take)?;
+        drop(room);
+        // The snapshot also pins what was written since the reservation. The pool's slack covers that until here.
+        if let Err(error) = self.reserve(0) {
+            tracing::warn!(%error, volume = %id, "a snapshot took more room than it had reserved");
+        }
+        Ok(Taken { pause, reserved })
+    }
+
+    fn reserve_snapshot(&self, id: VolumeId) -> Result<(Reservation<'_>, ByteSize), Error> {
+        let path = self.image_path(id);
+        let bytes = btrfs::bytes_in_place(&sys::open(&path)?).context("measure", &path)?;
+        Ok((self.reserve(bytes)?.0, ByteSize::from_bytes(bytes)))
+    }
+}
+
+impl ThawGuard {
+    fn start(mount_point: &Path) -> Result<Self, Error> {
+        let child = Command::new("/bin/sh")
+            .args(["-c", r#"read -r line || exec "$0" --unfreeze "$1""#])
+            .arg(program::find("fsfreeze")?)
+            .arg(mount_point)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            // A signal to the agent's group does not reach it.
+            .process_group(0)
+            .spawn();
+        child.map(Self).context("start the process that would thaw", mount_point)
+    }
+
+    fn dismiss(mut self) {
+        if let Some(input) = &mut self.0.stdin {
+            let _ = input.write_all(b"\n");
+        }
+    }
+}
+
+impl Drop for ThawGuard {
+    fn drop(&mut self) {
+        // This closes its input first.
+        let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_guard_thaws_a_volume_when_its_parent_falls_silent() {
+        let dir = tempfile::tempdir().unwrap();
+        let (pool, id) = (Pool::open(dir.path()), VolumeId::from_u128(1));
+        let freeze_again = || {
+            pool.create(id, ByteSize::from_mib(16))?;
+            pool.mount(id)?;
+            let path = pool.layout.mount_point(id.into());
+            let (top, guard) = (sys::open(&path)?, ThawGuard::start(&path)?);
+            ext4::freeze(&top).context("freeze", &path)?;
+            // Closes the pipe, as the death of this process would.
+            drop(guard);
+            ext4::freeze(&top).context("freeze what the guard should have thawed:", &path)
+        };
+        freeze_again().and(crate::release(dir.path())).unwrap();
+    }
+}

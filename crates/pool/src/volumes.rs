@@ -1,0 +1,303 @@
+//! Creating, mounting, growing and deleting images.
+
+use crate::{
+    btrfs::{self, Access},
+    error::{Context, Error, Fault, if_exists},
+    ext4::{self, Depth, Superblock, Usage},
+    layout::{DATA, Entry, GROWN_IMAGE, Image, Snapshot},
+    loop_device::{LoopDevice, Role},
+    pool::Pool,
+    sys,
+};
+use rustix::{
+    fs::{Advice, AtFlags, CWD, StatVfsMountFlags},
+    mount::MountFlags,
+};
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io,
+    os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
+    path::{Path, PathBuf},
+};
+use types::{ByteSize, VolumeId};
+
+impl Pool {
+    /// The volumes in the pool.
+    pub fn volumes(&self) -> Result<BTreeSet<VolumeId>, Error> {
+        self.root()?;
+        let entries = self.layout.entries()?.into_iter();
+        Ok(entries
+            .filter(|entry| matches!(entry, Entry::Ready(Image::Volume(_))))
+            .map(Entry::volume)
+            .collect())
+    }
+
+    /// Creates an empty volume.
+    pub fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), Error> {
+        let scratch = self.layout.subvolume(Entry::New(id.into()));
+        self.create_filled(id, size, |image| ext4::make(image, &scratch))?
+    }
+
+    /// Creates a volume with the content and size of a snapshot, in constant time.
+    pub fn create_from_snapshot(&self, id: VolumeId, source: VolumeId, number: u32) -> Result<(), Error> {
+        let _lock = self.lock(id.into());
+        let (entry, source) = (Entry::Ready(id.into()), Entry::Snapshot(source, Snapshot::Numbered(number)));
+        self.refuse_existing(entry)?;
+        self.root_with(source)?;
+        let (_room, root) = self.reserve(length(&self.layout.image(source))?)?;
+        btrfs::snapshot(
+            &sys::open(&self.layout.subvolume(source))?,
+            &root,
+            &entry.to_string(),
+            Access::Writable,
+        )
+        .context("create", &self.layout.subvolume(entry))
+    }
+
+    /// Creates an image by letting `fill` write to a file of `size` that is all holes. It gets its name only when
+    /// `fill` has succeeded and all is durable. An earlier [`Image::Aside`] is replaced.
+    pub fn create_filled<T, E>(
+        &self,
+        image: impl Into<Image>,
+        size: ByteSize,
+        fill: impl FnOnce(&File) -> Result<T, E>,
+    ) -> Result<Result<T, E>, Error> {
+        let image = image.into();
+        let _lock = self.lock(image);
+        match image {
+            Image::Volume(_) => self.refuse_existing(Entry::Ready(image))?,
+            Image::Aside(_) | Image::Copy(_) => {
+                self.delete_entries(image, |entry| entry == Entry::Ready(image))?
+            }
+        }
+        let created = self.fill_new(image, size, fill);
+        if !matches!(created, Ok(Ok(_))) {
+            let removed = self
+                .root()
+                .and_then(|root| root.map_or(Ok(()), |root| self.remove(&root, Entry::New(image))));
+            if let Err(error) = removed.and_then(|()| self.remove_file_if_empty()) {
+                tracing::warn!(%error, %image, "cannot remove an unfinished image");
+            }
+        }
+        created
+    }
+
+    /// Mounts an image unless it is mounted, and returns the directory for instances.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Damaged`] if the check before a mount fails, or the mounted file system has met errors.
+    pub fn mount(&self, image: impl Into<Image>) -> Result<PathBuf, Error> {
+        let image = image.into();
+        let _lock = self.lock(image);
+        self.root_with(Entry::Ready(image))?;
+        if self.attached(image)?.is_none() {
+            let path = self.image_path(image);
+            ext4::check(&path, Depth::BeforeMount)?;
+            self.mount_device(image, &LoopDevice::attach(&path, Role::Image)?)?;
+        }
+        let (path, data) = (self.layout.mount_point(image), self.data_dir(image));
+        let is_directory = fs::symlink_metadata(&data).is_ok_and(|data| data.is_dir());
+        match ext4::errors(&sys::open(&path)?, &path)? {
+            Some(text) => Err(Error::Damaged(text)),
+            None if is_directory => Ok(data),
+            None => Err(Error::Damaged(format!("it has no directory `{DATA}`"))),
+        }
+    }
+
+    /// What [`Self::mount`] returns.
+    pub fn data_dir(&self, image: impl Into<Image>) -> PathBuf {
+        self.layout.mount_point(image.into()).join(DATA)
+    }
+
+    /// The file of an image.
+    pub fn image_path(&self, image: impl Into<Image>) -> PathBuf {
+        self.layout.image(Entry::Ready(image.into()))
+    }
+
+    /// Whether an image is mounted in this process's mount namespace.
+    pub fn is_mounted(&self, image: impl Into<Image>) -> bool {
+        matches!(sys::mounted(&self.layout.mount_point(image.into())), Ok(Some(_)))
+    }
+
+    /// Unmounts and detaches an image, if it is mounted.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InUse`] if a container or process still has it. It detaches itself after them, and can be mounted
+    /// again meanwhile.
+    pub fn unmount(&self, image: impl Into<Image>) -> Result<(), Error> {
+        let image = image.into();
+        let _lock = self.lock(image);
+        self.root()?;
+        self.detach(image)
+    }
+
+    /// Why a mounted volume must not be used any more. It does not wait for other calls on the volume.
+    pub fn errors(&self, id: VolumeId) -> Result<Option<Fault>, Error> {
+        let (root, path) = (self.root_with(Entry::Ready(id.into()))?, self.layout.mount_point(id.into()));
+        let flags = rustix::fs::fstatvfs(&root).context("inspect", &self.layout.root())?.f_flag;
+        if flags.contains(StatVfsMountFlags::RDONLY) {
+            let text =
+                "the pool of volumes has become read-only; see the host's kernel log and check its disk";
+            return Ok(Some(Fault::Pool(text.to_owned())));
+        }
+        let Some(dir) = sys::mounted(&path)? else { return Ok(None) };
+        Ok(ext4::errors(&dir, &path)?.map(Fault::FileSystem))
+    }
+
+    /// How full a volume is. Unmounted after a crash, it is the usage of some earlier time. It does not wait for
+    /// other calls on the volume.
+    pub fn usage(&self, id: VolumeId) -> Result<Usage, Error> {
+        self.root_with(Entry::Ready(id.into()))?;
+        let (image, path) = (self.image_path(id), self.layout.mount_point(id.into()));
+        let stored = Superblock::read(&image)?.usage(length(&image)?);
+        let Some(dir) = sys::mounted(&path)? else { return Ok(stored) };
+        let live = rustix::fs::fstatvfs(&dir).context("inspect", &path)?;
+        let bytes = |blocks: u64| ByteSize::from_bytes(blocks * live.f_frsize);
+        Ok(Usage { used: bytes(live.f_blocks - live.f_bfree), free: bytes(live.f_bavail), ..stored })
+    }
+
+    /// Grows a volume. After a crash it has the old or the new size, and the call can be repeated.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NeedsUnmount`] if the host cannot grow it while it is mounted. The room is reserved by then.
+    pub fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), Error> {
+        let _lock = self.lock(id.into());
+        self.root_with(Entry::Ready(id.into()))?;
+        let (path, size) = (self.image_path(id), size.bytes());
+        let present = Superblock::read(&path)?.size;
+        if size < present {
+            return Err(Error::Shrink { size: ByteSize::from_bytes(present) });
+        }
+        if let Some(more @ 1..) = size.checked_sub(length(&path)?) {
+            let (_room, image) = (self.reserve(more)?, sys::open_writable(&path)?);
+            image.set_len(size).and_then(|()| image.sync_all()).context("extend", &path)?;
+        }
+        if ext4::fills(present, size) {
+            return Ok(());
+        }
+        let Some(dir) = self.attached(id.into())? else { return self.grow_unmounted(&path, size) };
+        LoopDevice::find(&path)?.map_or(Ok(()), |device| device.update_size())?;
+        match ext4::grow_mounted(&dir, size) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(Error::NeedsUnmount),
+            // Freezing writes the superblock in its place, where `usage` reads the size.
+            other => other.context("grow", &path).and_then(|()| self.frozen(id, &dir, || Ok(()))).map(drop),
+        }
+    }
+
+    /// Checks the whole file system of an unmounted image, without changing it.
+    pub fn check(&self, image: impl Into<Image>) -> Result<(), Error> {
+        let image = image.into();
+        let _lock = self.lock(image);
+        self.root_with(Entry::Ready(image))?;
+        LoopDevice::wait_detached(&self.image_path(image), &Entry::Ready(image).describe())?;
+        ext4::check(&self.image_path(image), Depth::Full)
+    }
+
+    /// Unmounts and deletes an image, if it is there; a volume with its snapshots and its copies.
+    pub fn delete(&self, image: impl Into<Image>) -> Result<(), Error> {
+        let image = image.into();
+        let _lock = self.lock(image);
+        match image {
+            Image::Aside(_) | Image::Copy(_) => {
+                self.delete_entries(image, |entry| entry == Entry::Ready(image))?
+            }
+            Image::Volume(id) => {
+                let copies = [Image::Aside(id), Image::Copy(id)];
+                let _locks = copies.map(|copy| self.lock(copy));
+                copies.into_iter().try_for_each(|copy| self.detach(copy))?;
+                self.delete_entries(image, |entry| entry.volume() == id)?;
+            }
+        }
+        if let Err(error) = self.remove_file_if_empty() {
+            tracing::warn!(%error, "cannot remove the empty pool");
+        }
+        Ok(())
+    }
+
+    pub(crate) fn refuse_existing(&self, entry: Entry) -> Result<(), Error> {
+        self.root()?;
+        if self.has(entry)? { Err(Error::Exists(entry.describe())) } else { Ok(()) }
+    }
+
+    /// The top directory of an image, if it is attached. If only another mount namespace has it, the same device is
+    /// mounted here too: that is one file system, whereas a second device would destroy it.
+    pub(crate) fn attached(&self, image: Image) -> Result<Option<File>, Error> {
+        let path = self.layout.mount_point(image);
+        if let Some(dir) = sys::mounted(&path)? {
+            return Ok(Some(dir));
+        }
+        let Some(device) = LoopDevice::find(&self.image_path(image))? else { return Ok(None) };
+        self.mount_device(image, &device)?;
+        sys::open(&path).map(Some)
+    }
+
+    pub(crate) fn mount_device(&self, image: Image, device: &LoopDevice) -> Result<(), Error> {
+        let path = self.layout.mount_point(image);
+        sys::make_dir(&path)?;
+        let flags = if matches!(image, Image::Copy(_)) { MountFlags::RDONLY } else { MountFlags::empty() };
+        ext4::mount(&device.path(), &path, flags)
+    }
+
+    fn detach(&self, image: Image) -> Result<(), Error> {
+        sys::unmount(&self.layout.mount_point(image))?;
+        LoopDevice::wait_detached(&self.image_path(image), &Entry::Ready(image).describe())
+    }
+
+    /// Detaches an image and removes the chosen entries, a volume after its snapshots.
+    pub(crate) fn delete_entries(
+        &self,
+        image: Image,
+        is_chosen: impl Fn(Entry) -> bool,
+    ) -> Result<(), Error> {
+        let Some(root) = self.root()? else { return Ok(()) };
+        self.detach(image)?;
+        let entries = self.layout.entries()?.into_iter().rev();
+        entries.filter(|entry| is_chosen(*entry)).try_for_each(|entry| self.remove(&root, entry))
+    }
+
+    fn fill_new<T, E>(
+        &self,
+        image: Image,
+        size: ByteSize,
+        fill: impl FnOnce(&File) -> Result<T, E>,
+    ) -> Result<Result<T, E>, Error> {
+        let (new, path) = (Entry::New(image), self.layout.image(Entry::New(image)));
+        let (room, root) = self.reserve(size.bytes())?;
+        self.remove(&root, new)?;
+        btrfs::create_subvolume(&root, &new.to_string()).context("create", &self.layout.subvolume(new))?;
+        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
+        let file =
+            file.and_then(|file| file.set_len(size.bytes()).map(|()| file)).context("create", &path)?;
+        drop(room);
+        let filled = fill(&file);
+        if filled.is_ok() {
+            file.sync_all().context("sync", &path)?;
+            // The loop device reads past the page cache.
+            let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+            // A measurement that lists the old name would miss the image.
+            let ledger = self.ledger.lock();
+            fs::rename(self.layout.subvolume(new), self.layout.subvolume(Entry::Ready(image)))
+                .context("rename", &path)?;
+            drop(ledger);
+            btrfs::commit(&root).context("sync", &path)?;
+        }
+        Ok(filled)
+    }
+
+    fn grow_unmounted(&self, path: &Path, size: u64) -> Result<(), Error> {
+        let (copy, grown) = (ext4::grown_copy(path, size)?, path.with_file_name(GROWN_IMAGE));
+        if_exists(fs::remove_file(&grown)).context("remove", &grown)?;
+        let nameless = format!("/proc/self/fd/{}", copy.as_raw_fd());
+        rustix::fs::linkat(CWD, nameless, CWD, &grown, AtFlags::SYMLINK_FOLLOW).context("create", &grown)?;
+        fs::rename(&grown, path).context("rename", &grown)?;
+        btrfs::commit(&copy).context("sync", path)
+    }
+}
+
+fn length(path: &Path) -> Result<u64, Error> {
+    Ok(fs::metadata(path).context("inspect", path)?.len())
+}

@@ -1,0 +1,145 @@
+//! Reservations, on hosts whose disks are really full.
+
+use super::*;
+use std::{io::ErrorKind, os::unix::fs::MetadataExt};
+
+/// Writes until there is no room, and returns the number of blocks.
+fn fill(path: &Path) -> u64 {
+    let mut file = File::create(path).unwrap();
+    for piece in [1 << 20, 4096] {
+        let error = std::iter::repeat_with(|| file.write_all(&vec![1; piece])).find_map(Result::err).unwrap();
+        assert_eq!(error.kind(), ErrorKind::StorageFull);
+        file.sync_all().unwrap();
+    }
+    file.metadata().unwrap().len() / 4096
+}
+
+fn overwrite(path: &Path, blocks: impl Iterator<Item = u64>, value: u8) {
+    let file = File::options().write(true).open(path).unwrap();
+    blocks.for_each(|block| file.write_all_at(&[value; 4096], block * 4096).unwrap());
+    file.sync_all().unwrap();
+}
+
+fn host_free(host: &Host) -> u64 {
+    rustix::fs::statvfs(host.disk()).map(|disk| disk.f_bavail * disk.f_frsize).unwrap()
+}
+
+/// Takes all the room that the pool offers, with volumes that are then filled.
+fn use_up(pool: &Pool, next: &mut u128) {
+    while let room = pool.room().unwrap()
+        && room >= SMALL
+    {
+        *next += 1;
+        let id = VolumeId::from_u128(*next);
+        pool.create(id, room).unwrap();
+        fill(&pool.mount(id).unwrap().join("file"));
+    }
+}
+
+#[test]
+fn fm_j1_volumes_are_overwritten_under_snapshots_on_a_full_host() {
+    let host = Host::with_disk(720);
+    let pool = host.open();
+    // Larger than the pool's slack, which would hide a missing reservation.
+    pool.create(A, ByteSize::from_mib(112)).unwrap();
+    let file = pool.mount(A).unwrap().join("file");
+    let blocks = fill(&file);
+
+    // Each round leaves one block of every 64 behind, so btrfs frees no extent although the snapshots are deleted.
+    for round in 1..=2 {
+        pool.snapshot(A, Snapshot::Backup).unwrap();
+        pool.delete_snapshot(A, Snapshot::Backup).unwrap();
+        overwrite(&file, (0..blocks).filter(|block| block % 64 > round), 2);
+    }
+    let first = pool.snapshot(A, Snapshot::Numbered(1)).unwrap();
+    assert!(first.reserved.bytes() > blocks * 4096 * 9 / 10, "{first:?}");
+    let unchanged = pool.snapshot(A, Snapshot::Numbered(2)).unwrap();
+    assert!(unchanged.reserved.bytes() < MIB, "{unchanged:?}");
+    use_up(&pool, &mut 10);
+    assert!(host_free(&host) > 64 * MIB, "the pool leaves the floor");
+
+    let _ = Command::new("fstrim").arg(host.dir().join("mnt")).output().unwrap();
+    let pool_file = fs::metadata(host.dir().join("pool.img")).unwrap();
+    assert!(pool_file.blocks() * 512 >= pool_file.len(), "the pool has no holes");
+    fill(&host.disk().join("ballast"));
+    assert!(host_free(&host) < MIB);
+
+    // Every other block first, so that each becomes an extent of its own.
+    for value in [3, 4] {
+        overwrite(&file, (0..blocks).step_by(2), value);
+        overwrite(&file, (1..blocks).step_by(2), value);
+        use_up(&pool, &mut (u128::from(value) * 10));
+    }
+    let refused = pool.snapshot(A, Snapshot::Numbered(3));
+    assert!(matches!(refused, Err(Error::NoRoom { .. })), "{refused:?}");
+    assert!(matches!(pool.create(B, SMALL), Err(Error::NoRoom { .. })));
+    assert!(matches!(pool.grow(A, ByteSize::from_mib(160)), Err(Error::NoRoom { .. })));
+    assert_eq!(pool.errors(A).unwrap(), None);
+
+    // As a reboot, which leaves the mount points.
+    pool.volumes().unwrap().into_iter().for_each(|id| pool.unmount(id).unwrap());
+    host.run("umount -l disk/pool/volumes disk/pool/mnt");
+    let pool = host.open();
+    pool.mount(A).unwrap();
+    assert!(fs::read(&file).unwrap()[..blocks as usize * 4096] == vec![4; blocks as usize * 4096]);
+    for number in pool.snapshots(A).unwrap() {
+        pool.delete_snapshot(A, Snapshot::Numbered(number)).unwrap();
+    }
+    pool.snapshot(A, Snapshot::Numbered(3)).expect("deleted snapshots make room");
+}
+
+#[test]
+fn the_pool_grows_when_a_trim_by_the_host_has_raised_its_need() {
+    let host = Host::with_disk(720);
+    let pool = host.open();
+    pool.create(A, ByteSize::from_mib(160)).unwrap();
+    let data = pool.mount(A).unwrap();
+    let blocks = fill(&data.join("file"));
+    // One block of each MiB stays, so btrfs frees nothing.
+    let file = File::options().write(true).open(data.join("file")).unwrap();
+    for block in (0..blocks - 256).step_by(256) {
+        let punch = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
+        rustix::fs::fallocate(&file, punch, block * 4096, 255 * 4096).unwrap();
+    }
+    host.run(&format!("sync -f {0} && fstrim {0}/..", data.display()));
+    let length = || fs::metadata(host.dir().join("pool.img")).unwrap().len();
+    let before = length();
+    host.open().room().unwrap();
+    assert!(length() > before + 64 * MIB, "from {before} to {}", length());
+}
+
+#[test]
+fn reservations_stay_true_when_a_volume_is_copied_to_grow() {
+    let host = Host::new();
+    let pool = host.open();
+    pool.create(A, ByteSize::from_mib(32)).unwrap();
+    let data = pool.mount(A).unwrap();
+    write_synced(&data, "shared", &"x".repeat(8 << 20));
+    pool.snapshot(A, Snapshot::Numbered(1)).unwrap();
+    write_synced(&data, "own", &"x".repeat(8 << 20));
+    pool.unmount(A).and_then(|()| pool.grow(A, ByteSize::from_mib(48))).and_then(|()| pool.mount(A)).unwrap();
+
+    let used = || {
+        host.run("sync -f disk/pool/mnt");
+        let pool = rustix::fs::statvfs(host.dir().join("mnt")).unwrap();
+        (pool.f_blocks - pool.f_bfree) * pool.f_frsize
+    };
+    let before = used();
+    overwrite(&data.join("own"), (0..2048).step_by(2), 1);
+    assert!(used() < before + MIB, "its own blocks are overwritten in place");
+    let reserved = pool.snapshot(A, Snapshot::Numbered(2)).unwrap().reserved.bytes();
+    assert!((8 * MIB..10 * MIB).contains(&reserved), "shared blocks are not reserved twice: {reserved}");
+}
+
+#[test]
+fn fm_j1_no_pool_is_made_on_a_full_disk_until_there_is_room() {
+    let host = Host::with_disk(320);
+    host.run("fallocate -l 100M disk/ballast");
+    let (pool, free) = (host.open(), host_free(&host));
+    assert_eq!(pool.room().unwrap().bytes(), 0);
+    let refusal = pool.create(A, SMALL).unwrap_err();
+    assert!(matches!(refusal, Error::NoRoom { needed: SMALL, .. }), "{refusal}");
+    assert_eq!(host_free(&host), free);
+    host.run("rm disk/ballast && sync -f disk");
+    pool.create(A, pool.room().unwrap()).unwrap();
+}
