@@ -1,0 +1,104 @@
+//! Backups of volumes in restic's repository format.
+//!
+//! A backup is a snapshot with one file, `/volume.img`, so `restic restore` gives the volume's image. `rustic_core` creates
+//! repositories, repairs their index, prunes and checks them. Packs are written and read here: see
+//! `docs/decisions/0071-volume-backups.md`.
+//!
+//! Every call blocks: make it on a thread that may, such as one of `spawn_blocking`.
+//!
+//! Invariants:
+//! - A snapshot is written only when all that it needs is stored and indexed, and the lock is still held.
+//! - Reading (`open`, `list`, `find`, `restore`) writes nothing to the store.
+//! - A store that fails is never reported as damage.
+
+mod error;
+
+mod open;
+
+mod backup;
+mod restore;
+mod snapshot;
+mod upkeep;
+
+mod image;
+mod index;
+mod lock;
+mod packer;
+
+mod format;
+mod objects;
+mod rustic;
+
+pub use backup::Source;
+pub use error::Error;
+pub use image::content_hash;
+
+use error::Result;
+use objects::Kind;
+use std::{
+    fmt,
+    sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
+};
+use types::limits;
+
+/// Is told the bytes that are done and the bytes in all, from several threads.
+pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
+/// The open repository of one volume.
+pub struct Repository {
+    objects: objects::Objects,
+    key: format::Key,
+    /// The same key, for `rustic_core`.
+    credentials: rustic_core::Credentials,
+}
+
+impl fmt::Debug for Repository {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Repository({})", self.objects.url)
+    }
+}
+
+impl Repository {
+    /// A snapshot or index file; `None` if it is damaged or gone.
+    fn read_file<T: serde::de::DeserializeOwned>(
+        &self,
+        kind: Kind,
+        id: &rustic_core::Id,
+    ) -> Result<Option<T>> {
+        match self.objects.get(kind, id) {
+            Ok(bytes) => Ok(self.key.open_file(&bytes)),
+            Err(error) if error.is_damage() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Works on the items in a few threads, each with a state of its own, until the first error. Results are in any order.
+fn parallel<I: Sync, S: Default, T: Send>(
+    items: &[I],
+    work: impl Fn(&mut S, &I) -> Result<Vec<T>> + Sync,
+) -> Result<Vec<T>> {
+    let (next, failure) = (AtomicUsize::new(0), OnceLock::new());
+    let worker = || {
+        let (mut state, mut results) = (S::default(), Vec::new());
+        while let Some(item) =
+            items.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| failure.get().is_none())
+        {
+            match work(&mut state, item) {
+                Ok(more) => results.extend(more),
+                Err(error) => drop(failure.set(error)),
+            }
+        }
+        results
+    };
+    let results = thread::scope(|scope| {
+        let threads: Vec<_> =
+            (0..items.len().min(limits::VOLUME_BACKUP_THREADS)).map(|_| scope.spawn(worker)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("no worker panics")).collect()
+    });
+    failure.into_inner().map_or(Ok(results), Err)
+}

@@ -1,0 +1,175 @@
+//! restic's lock files, which `rustic_core` neither writes nor heeds. A prune beside a backup deletes data that the backup
+//! counts on.
+//!
+//! A lock is written first and the others are read then, so of two that conflict at least one sees the other.
+
+use crate::{
+    error::{Error, Result},
+    format::{Key, hash, parse_time, time_text},
+    objects::{Kind, Objects},
+};
+use rt::{Clock, SystemClock};
+use rustic_core::Id;
+use rustix::process::{Pid, test_kill_process};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+use tokio_util::sync::CancellationToken;
+use types::{Timestamp, limits};
+
+/// The locks that this process holds. Others with its pid could not be removed when their work ended.
+static HELD: Mutex<BTreeSet<Id>> = Mutex::new(BTreeSet::new());
+
+pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// For adding to the repository.
+    Shared,
+    /// For removing from it.
+    Exclusive,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct LockFile {
+    time: String,
+    exclusive: bool,
+    hostname: String,
+    username: String,
+    pid: i32,
+}
+
+fn hostname() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+impl LockFile {
+    fn is_stale(&self, id: &Id, now: Timestamp) -> bool {
+        let has_ended = |pid| match pid == rustix::process::getpid() {
+            true => !guard(&HELD).contains(id),
+            false => test_kill_process(pid) == Err(rustix::io::Errno::SRCH),
+        };
+        parse_time(&self.time).is_none_or(|time| now.since(time) > limits::REPOSITORY_LOCK_STALE)
+            || (self.hostname == hostname() && Pid::from_raw(self.pid.max(0)).is_some_and(has_ended))
+    }
+}
+
+/// Fails if a lock other than `own` excludes one of this mode. Returns the stale ones.
+pub(crate) fn check(objects: &Objects, key: &Key, mode: Mode, own: Option<Id>) -> Result<Vec<Id>> {
+    let mut stale = Vec::new();
+    for (id, listed) in objects.list(Kind::Lock)?.into_iter().filter(|(id, _)| Some(*id) != own) {
+        let read = match objects.get(Kind::Lock, &id) {
+            Ok(bytes) => key.open_file(&bytes),
+            Err(error) if error.is_damage() => None,
+            Err(error) => return Err(error),
+        };
+        // One that is gone may have been renewed under another name, so it counts like one that cannot be read.
+        let unknown = || LockFile { time: time_text(listed.written), exclusive: true, ..LockFile::default() };
+        let lock = read.unwrap_or_else(unknown);
+        if lock.is_stale(&id, SystemClock.now()) {
+            stale.push(id);
+        } else if lock.exclusive || mode == Mode::Exclusive {
+            let LockFile { time, hostname, pid, .. } = lock;
+            return Err(objects.locked(format!("process {pid} on host {hostname:?} locked it at {time}")));
+        }
+    }
+    Ok(stale)
+}
+
+/// A lock, until it is dropped.
+pub(crate) struct Lock(pub(crate) Arc<Holder>);
+
+/// What keeps a lock, for threads that may outlive it.
+pub(crate) struct Holder {
+    objects: Objects,
+    key: Key,
+    mode: Mode,
+    /// The file and its time; `None` after the release.
+    file: Mutex<Option<(Id, Timestamp)>>,
+}
+
+impl Lock {
+    /// Does not wait for others.
+    pub(crate) fn take(objects: &Objects, key: &Key, mode: Mode) -> Result<Self> {
+        let holder = Holder { objects: objects.clone(), key: key.clone(), mode, file: Mutex::new(None) };
+        let file = holder.write()?;
+        *guard(&holder.file) = Some(file);
+        let lock = Self(Arc::new(holder));
+        // restic itself stops at stale locks until they are removed.
+        for stale in check(objects, key, mode, Some(file.0))? {
+            objects.remove(Kind::Lock, &stale)?;
+        }
+        Ok(lock)
+    }
+}
+
+impl Holder {
+    fn write(&self) -> Result<(Id, Timestamp)> {
+        let now = SystemClock.now();
+        let bytes = self.key.seal_file(&LockFile {
+            time: time_text(now),
+            exclusive: self.mode == Mode::Exclusive,
+            hostname: hostname(),
+            username: "holdfast".into(),
+            pid: rustix::process::getpid().as_raw_pid(),
+        });
+        let id = hash(&bytes);
+        guard(&HELD).insert(id);
+        self.objects.put(Kind::Lock, &id, bytes).inspect_err(|_| _ = guard(&HELD).remove(&id))?;
+        Ok((id, now))
+    }
+
+    /// Removes a lock file, also after the work was cancelled, but does not wait long for a store that is down.
+    fn remove(&self, id: &Id) {
+        guard(&HELD).remove(id);
+        let mut objects = self.objects.clone();
+        objects.cancel = CancellationToken::new();
+        objects.cancel_after(limits::CLIENT_CONNECT.into());
+        if let Err(error) = objects.remove(Kind::Lock, id) {
+            tracing::debug!(%error, "a lock stays in the repository until the next backup");
+        }
+    }
+
+    fn lost(&self) -> Error {
+        self.objects.locked("our lock has expired or was removed")
+    }
+
+    /// Renews the lock when that is due. Fails if it is lost, or the work is cancelled.
+    pub(crate) fn keep(&self) -> Result<()> {
+        if self.objects.cancel.is_cancelled() {
+            return Err(Error::Cancelled);
+        }
+        let mut file = guard(&self.file);
+        let (id, written) = file.ok_or_else(|| self.lost())?;
+        let age = SystemClock.now().since(written);
+        if age < limits::REPOSITORY_LOCK_RENEW {
+            return Ok(());
+        }
+        if age > limits::REPOSITORY_LOCK_LOST || self.objects.size(Kind::Lock, &id)?.is_none() {
+            return Err(self.lost());
+        }
+        *file = Some(self.write()?);
+        self.remove(&id);
+        Ok(())
+    }
+
+    /// The same, and asks the store whether the lock is still there.
+    pub(crate) fn confirm(&self) -> Result<()> {
+        self.keep()?;
+        let (id, _) = guard(&self.file).ok_or_else(|| self.lost())?;
+        self.objects.size(Kind::Lock, &id)?.map(drop).ok_or_else(|| self.lost())
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if let Some((id, _)) = guard(&self.0.file).take() {
+            self.0.remove(&id);
+        }
+    }
+}

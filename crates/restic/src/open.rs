@@ -1,0 +1,157 @@
+//! Opens and creates repositories.
+//!
+//! The key is written first and `config` last. So a repository with nothing but keys was never finished, and one with data
+//! and no `config` has lost it.
+
+use crate::{
+    Repository,
+    error::{Error, Result},
+    format::Key,
+    image::CHUNK,
+    objects::{Kind, Objects},
+    rustic,
+};
+use rt::{OsRandom, Random};
+use rustic_core::{
+    ConfigOptions, Credentials, Id, KeyOptions,
+    repofile::{Chunker, KeyFile, MasterKey},
+};
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use types::{limits, volume::BackupStore};
+
+/// restic's default for scrypt, which takes 32 MiB. That of `rustic_core` takes 128 MiB at each opening.
+const SCRYPT_N: u32 = 1 << 15;
+/// The largest `N * r` of a key that is tried: 256 MiB.
+const SCRYPT_MEMORY: u64 = 1 << 21;
+/// The largest `p` of a key that is tried.
+const SCRYPT_PASSES: u32 = 64;
+/// The number of keys that are tried, as in restic.
+const KEYS: usize = 20;
+
+impl Repository {
+    /// Opens the repository at `url` with the password and the variables of `store`. Writes nothing.
+    ///
+    /// Calls to the store run on `runtime`. After `cancel`, every call fails soon.
+    ///
+    /// # Errors
+    /// There is none, the password is wrong, it is damaged, or the store fails.
+    pub fn open(url: &str, store: &BackupStore, runtime: Handle, cancel: CancellationToken) -> Result<Self> {
+        let objects = Objects::open(url, &store.variables, runtime, cancel)?;
+        match exists(&objects)? {
+            true => Self::unlock(objects, &store.password),
+            false => Err(Error::NoRepository { url: url.into() }),
+        }
+    }
+
+    /// The same, but creates it if there is none. Of a directory, the one above it must exist.
+    ///
+    /// # Errors
+    /// As above. What is left of a repository is never overwritten.
+    pub fn open_or_init(
+        url: &str,
+        store: &BackupStore,
+        runtime: Handle,
+        cancel: CancellationToken,
+    ) -> Result<Self> {
+        let objects = Objects::open(url, &store.variables, runtime, cancel)?;
+        if exists(&objects)? {
+            return Self::unlock(objects, &store.password);
+        }
+        // With two keys of one password, restic could take the wrong one.
+        let master = match find_key(&objects, &store.password) {
+            Ok(master) => master,
+            Err(Error::WrongPassword { .. } | Error::Damaged { .. }) => add_key(&objects, &store.password)?,
+            Err(error) => return Err(error),
+        };
+        let mut config = ConfigOptions::default();
+        config.set_chunker = Some(Chunker::FixedSize);
+        config.set_chunk_size = CHUNK.to_string().parse().ok();
+        config.set_datapack_size = limits::VOLUME_BACKUP_PACK.to_string().parse().ok();
+        config.set_datapack_growfactor = Some(0);
+        let credentials = Credentials::Masterkey(master.clone());
+        rustic::with(&objects, None, |new| new.init(&credentials, &KeyOptions::default(), &config))?;
+        Ok(Self::with_key(objects, master))
+    }
+
+    fn unlock(objects: Objects, password: &str) -> Result<Self> {
+        let master = find_key(&objects, password)?;
+        let credentials = Credentials::Masterkey(master.clone());
+        match rustic::with(&objects, None, |closed| Ok(closed.open(&credentials)?.config().version))? {
+            2 => Ok(Self::with_key(objects, master)),
+            version => {
+                let why = format!("the repository has version {version} of restic's format, not 2");
+                Err(Error::Store { url: objects.url, why })
+            }
+        }
+    }
+
+    fn with_key(objects: Objects, master: MasterKey) -> Self {
+        let key = Key::from_parts((master.encrypt.clone(), master.mac.k.clone(), master.mac.r.clone()));
+        Self { objects, key, credentials: Credentials::Masterkey(master) }
+    }
+}
+
+fn exists(objects: &Objects) -> Result<bool> {
+    if objects.size(Kind::Config, &Id::default())?.is_some() {
+        return Ok(true);
+    }
+    for kind in [Kind::Snapshot, Kind::Index, Kind::Pack] {
+        if !objects.list(kind)?.is_empty() {
+            return Err(
+                objects.damaged("it has data and no file `config`; put that back, or move the rest away")
+            );
+        }
+    }
+    Ok(false)
+}
+
+fn find_key(objects: &Objects, password: &str) -> Result<MasterKey> {
+    let ids = objects.list(Kind::Key)?;
+    let mut failure = match ids.is_empty() {
+        true => objects.damaged("it has no key"),
+        false => Error::WrongPassword { url: objects.url.clone() },
+    };
+    for id in ids.keys().take(KEYS) {
+        let file = match objects.get(Kind::Key, id) {
+            Ok(bytes) => serde_json::from_slice::<KeyFile>(&bytes).ok(),
+            Err(error) if error.is_damage() => None,
+            Err(error) => return Err(error),
+        };
+        let is_usable = |file: &KeyFile| {
+            (1..=SCRYPT_MEMORY).contains(&(u64::from(file.n) * u64::from(file.r))) && file.p <= SCRYPT_PASSES
+        };
+        let Some(file) = file.filter(is_usable) else {
+            failure = objects.damaged(format!("{} cannot be used", Kind::Key.name(id)));
+            continue;
+        };
+        let Ok(outer) = file.kdf_key(&password) else { continue };
+        let plain = Key::from_parts(outer.to_keys()).open(&file.data);
+        let master = plain.and_then(|plain| serde_json::from_slice::<MasterKey>(&plain).ok());
+        let is_whole =
+            |key: &MasterKey| (key.encrypt.len(), key.mac.k.len(), key.mac.r.len()) == (32, 16, 16);
+        if let Some(master) = master.filter(is_whole) {
+            return Ok(master);
+        }
+    }
+    Err(failure)
+}
+
+fn add_key(objects: &Objects, password: &str) -> Result<MasterKey> {
+    let (master, salt) = (MasterKey::new(), (0..4).flat_map(|_| OsRandom.u128().to_le_bytes()).collect());
+    let mut file = KeyFile {
+        hostname: None,
+        username: Some("holdfast".into()),
+        created: None,
+        kdf: "scrypt".into(),
+        n: SCRYPT_N,
+        r: 8,
+        p: 1,
+        data: Vec::new(),
+        salt,
+    };
+    let outer = Key::from_parts(file.kdf_key(&password).expect("the parameters are valid").to_keys());
+    file.data = outer.seal(&serde_json::to_vec(&master).expect("a key is JSON"));
+    objects.add(Kind::Key, serde_json::to_vec(&file).expect("a key file is JSON"))?;
+    Ok(master)
+}

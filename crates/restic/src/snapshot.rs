@@ -1,0 +1,150 @@
+//! Backups as restic's snapshots. What Holdfast knows of one is in its tags, which `restic tag` and `restic copy` keep.
+
+use crate::{
+    Repository, Source,
+    error::{Error, Result},
+    format::{parse_time, time_text},
+    objects::Kind,
+    parallel,
+};
+use rustic_core::Id;
+use serde::{Deserialize, Serialize};
+use types::{ByteSize, DurationMs, volume::Backup};
+
+/// The name of the one file in a snapshot.
+pub(crate) const IMAGE: &str = "volume.img";
+/// Marks snapshots whose tags and content hash are as this version writes them. Others are left alone.
+const FORMAT: &str = "holdfast=1";
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SnapshotFile {
+    time: String,
+    pub(crate) tree: Id,
+    paths: Vec<String>,
+    #[serde(default)]
+    hostname: String,
+    #[serde(default)]
+    tags: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Tree {
+    pub(crate) nodes: Vec<Node>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Node {
+    pub(crate) name: String,
+    #[serde(rename = "type")]
+    kind: String,
+    mode: u32,
+    mtime: String,
+    atime: String,
+    ctime: String,
+    size: u64,
+    pub(crate) content: Vec<Id>,
+}
+
+impl Tree {
+    pub(crate) fn of_image(source: &Source<'_>, size: u64, content: Vec<Id>) -> Self {
+        let (name, kind, time) = (IMAGE.into(), "file".into(), time_text(source.at));
+        let (mtime, atime, ctime) = (time.clone(), time.clone(), time);
+        Self { nodes: vec![Node { name, kind, mode: 0o600, mtime, atime, ctime, size, content }] }
+    }
+}
+
+impl SnapshotFile {
+    pub(crate) fn new(source: &Source<'_>, tree: Id, backup: &Backup) -> Self {
+        let tags = vec![
+            FORMAT.into(),
+            format!("cluster={}", source.cluster),
+            format!("volume={}", source.volume),
+            format!("label={}", source.label),
+            format!("content={}", backup.content),
+            format!("size={}", backup.size.bytes()),
+            format!("added={}", backup.added.bytes()),
+            format!("took_ms={}", backup.took.as_ms()),
+        ];
+        let (time, paths) = (time_text(source.at), vec![format!("/{IMAGE}")]);
+        Self { time, tree, paths, hostname: source.label.into(), tags }
+    }
+
+    fn tag(&self, name: &str) -> Option<&str> {
+        self.tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// `None` if it is not one of ours.
+    fn backup(&self, id: &Id, url: &str) -> Option<Backup> {
+        let number = |name| self.tag(name)?.parse().ok();
+        self.tags.iter().find(|tag| *tag == FORMAT)?;
+        Some(Backup {
+            id: id.to_hex().as_str().into(),
+            repository: url.into(),
+            at: parse_time(&self.time)?,
+            size: ByteSize::from_bytes(number("size")?),
+            added: ByteSize::from_bytes(number("added")?),
+            took: DurationMs::from_ms(number("took_ms")?),
+            content: self.tag("content")?.parse().ok()?,
+            proof: None,
+        })
+    }
+}
+
+impl Repository {
+    /// The backups in the repository, oldest first and without proofs. Those whose snapshot file is damaged are left out.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn list(&self) -> Result<Vec<Backup>> {
+        Ok(self.ours(self.snapshots("")?).into_iter().map(|(backup, _)| backup).collect())
+    }
+
+    /// The backup with this id or prefix of an id, or the `latest`. With `cluster`, that one must have made it.
+    ///
+    /// # Errors
+    /// There is none or several, it is another cluster's, or the store fails. A damaged snapshot file that might be the
+    /// one is an error too: an older backup is never taken for the latest.
+    pub fn find(&self, id: &str, cluster: Option<&str>) -> Result<Backup> {
+        let (url, is_latest) = (self.objects.url.clone(), id == "latest");
+        let snapshots = self.snapshots(if is_latest { "" } else { id })?;
+        if let Some((id, _)) = snapshots.iter().find(|(_, file)| file.is_none()) {
+            let why = format!("{} cannot be read; name another backup by its id", Kind::Snapshot.name(id));
+            return Err(self.objects.damaged(why));
+        }
+        let mut found = self.ours(snapshots);
+        let Some((backup, file)) = found.pop().filter(|_| !id.is_empty()) else {
+            return Err(Error::NoBackup { url, id: id.into() });
+        };
+        if !is_latest && !found.is_empty() {
+            return Err(Error::Ambiguous { url, id: id.into() });
+        }
+        match (cluster, file.tag("cluster").unwrap_or_default()) {
+            (Some(expected), made_by) if made_by != expected => {
+                Err(Error::OtherCluster { id: backup.id, made_by: made_by.into(), expected: expected.into() })
+            }
+            _ => Ok(backup),
+        }
+    }
+
+    /// The snapshot files whose ids have this prefix; `None` for a damaged one.
+    pub(crate) fn snapshots(&self, prefix: &str) -> Result<Vec<(Id, Option<SnapshotFile>)>> {
+        let ids = self.objects.list(Kind::Snapshot)?.into_keys();
+        let ids: Vec<Id> = ids.filter(|id| id.to_hex().as_str().starts_with(prefix)).collect();
+        parallel(&ids, |(): &mut (), id| match self.read_file(Kind::Snapshot, id)? {
+            // It was forgotten meanwhile.
+            None if self.objects.size(Kind::Snapshot, id)?.is_none() => Ok(Vec::new()),
+            file => Ok(vec![(*id, file)]),
+        })
+    }
+
+    fn ours(&self, snapshots: Vec<(Id, Option<SnapshotFile>)>) -> Vec<(Backup, SnapshotFile)> {
+        let ours = snapshots.into_iter().filter_map(|(id, file)| {
+            let file = file?;
+            Some((file.backup(&id, &self.objects.url)?, file))
+        });
+        let mut ours: Vec<_> = ours.collect();
+        ours.sort_by(|(a, _), (b, _)| (a.at, &a.id).cmp(&(b.at, &b.id)));
+        ours
+    }
+}

@@ -1,0 +1,122 @@
+//! Prunes and repairs a repository.
+//!
+//! A backup does not upload what the index names. So damage must leave the index, or every later backup is bad too.
+
+use crate::{
+    Repository,
+    error::Result,
+    format::hash,
+    index::{Index, Pack},
+    lock::{Lock, Mode},
+    objects::Kind,
+    packer::Packer,
+    parallel, rustic,
+};
+use rt::{Clock, SystemClock};
+use rustic_core::{CheckOptions, Id, LimitOption, PruneOptions, RepairIndexOptions};
+
+/// Unused data that may stay in packs, in percent of the repository. Less costs more rewriting.
+const UNUSED_PERCENT: u64 = 10;
+/// What one prune may rewrite, in percent of the repository.
+const REPACK_PERCENT: u64 = 25;
+
+impl Repository {
+    /// Forgets the backups with these ids, removes data that no snapshot needs, and checks the structure of the rest.
+    ///
+    /// It also removes what an interrupted backup has uploaded, so call it after one that succeeded.
+    ///
+    /// # Errors
+    /// The repository is locked or damaged, or the store fails. Backups may have been forgotten even so.
+    pub fn prune(&self, forget: &[String]) -> Result<()> {
+        let lock = Lock::take(&self.objects, &self.key, Mode::Exclusive)?;
+        for id in forget.iter().filter_map(|id| id.parse::<Id>().ok()) {
+            lock.0.keep()?;
+            self.objects.remove(Kind::Snapshot, &id)?;
+        }
+        self.objects.remove_unfinished(SystemClock.now())?;
+        self.exact_index(&lock)?;
+        // The lock makes it safe to delete at once.
+        let options = PruneOptions::default()
+            .instant_delete(true)
+            .max_unused(LimitOption::Percentage(UNUSED_PERCENT))
+            .max_repack(LimitOption::Percentage(REPACK_PERCENT));
+        let checked = rustic::with(&self.objects, Some(&lock), |closed| {
+            let open = closed.open(&self.credentials)?;
+            open.prune(&options, open.prune_plan(&options)?)?;
+            open.check(CheckOptions::default())
+        })?;
+        checked.is_ok().map_err(|_| {
+            let found: Vec<_> = checked.0.iter().take(3).map(|(_, found)| found.to_string()).collect();
+            self.objects.damaged(format!("the check after the prune found: {}", found.join("; ")))
+        })
+    }
+
+    /// Reads every file, and moves damaged ones to `damaged/` after it saved what is intact in them. The next backup
+    /// uploads the rest again if the volume still has it. Returns the number of damaged files.
+    ///
+    /// # Errors
+    /// The repository is locked, or the store fails.
+    pub fn repair(&self) -> Result<usize> {
+        let lock = Lock::take(&self.objects, &self.key, Mode::Exclusive)?;
+        let snapshots = self.snapshots("")?;
+        let snapshots: Vec<_> = snapshots.iter().filter(|(_, file)| file.is_none()).collect();
+        for (id, _) in &snapshots {
+            self.set_aside(Kind::Snapshot, id)?;
+        }
+        let first = self.index()?;
+        let known = snapshots.len() + first.cut.len() + first.unreadable.len();
+        drop(first);
+        let index = self.exact_index(&lock)?;
+        let packs: Vec<_> = index.packs.iter().enumerate().collect();
+        let damaged = parallel(&packs, |(): &mut (), (number, id)| {
+            lock.0.keep()?;
+            if hash(&self.objects.get_unchecked(Kind::Pack, id)?) == **id {
+                return Ok(Vec::new());
+            }
+            let blobs = index.blobs.iter().filter(|(_, pack)| pack == number).map(|(blob, _)| *blob);
+            Ok(vec![Pack { id: **id, blobs: blobs.collect() }])
+        })?;
+        if !damaged.is_empty() {
+            self.reindex(&lock, &damaged, &[])?;
+        }
+        Ok(known + damaged.len())
+    }
+
+    /// The index, after packs of an interrupted backup were added to it and lost ones were removed.
+    pub(crate) fn exact_index(&self, lock: &Lock) -> Result<Index> {
+        let index = self.index()?;
+        if index.is_exact {
+            return Ok(index);
+        }
+        self.reindex(lock, &index.cut, &index.unreadable)?;
+        drop(index);
+        self.index()
+    }
+
+    /// Sets these packs and index files aside, and makes the index name the packs that there are.
+    fn reindex(&self, lock: &Lock, packs: &[Pack], index_files: &[Id]) -> Result<()> {
+        for pack in packs {
+            let (bytes, packer) =
+                (self.objects.get_unchecked(Kind::Pack, &pack.id)?, Packer::new(self, lock, None));
+            for blob in &pack.blobs {
+                let sealed = bytes.get(blob.range().start as usize..blob.range().end as usize);
+                let plain = sealed.and_then(|sealed| blob.open(&self.key, sealed));
+                packer.add(blob.kind, plain.iter().map(|plain| (blob.id, &plain[..])))?;
+            }
+            packer.finish()?;
+            self.set_aside(Kind::Pack, &pack.id)?;
+        }
+        for id in index_files {
+            self.set_aside(Kind::Index, id)?;
+        }
+        rustic::with(&self.objects, Some(lock), |closed| {
+            closed.open(&self.credentials)?.repair_index(&RepairIndexOptions::default(), false)
+        })
+    }
+
+    fn set_aside(&self, kind: Kind, id: &Id) -> Result<()> {
+        tracing::warn!(repository = self.objects.url, file = kind.name(id), "a damaged file is set aside");
+        self.objects.put(Kind::Damaged, id, self.objects.get_unchecked(kind, id)?)?;
+        self.objects.remove(kind, id)
+    }
+}

@@ -1,0 +1,7 @@
+//! Backups of images in directories and buckets, read back by us, by `rustic_core` and by the `restic` program.
+
+mod bucket;
+mod damage;
+mod locks;
+mod round_trip;
+mod world;

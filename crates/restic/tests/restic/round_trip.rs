@@ -1,0 +1,198 @@
+//! What is backed up comes back.
+
+use crate::world::*;
+use bytes::Bytes;
+use holdfast_restic::{Error, Source, content_hash};
+use rustic_core::{
+    BytesList, CheckOptions, Credentials, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions,
+    RusticResult, WriteBackend,
+};
+use std::{
+    fs::{self, File},
+    os::unix::fs::{FileExt, MetadataExt},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+use tokio_util::sync::CancellationToken;
+use types::ByteSize;
+
+#[test]
+fn restic_and_rustic_read_what_we_wrote() {
+    let world = World::new(30 * MIB + 1234);
+    world.write(0, 10 * MIB, 1);
+    world.write(20 * MIB + 17, 100, 2);
+    let repository = world.init().unwrap();
+    let first = world.back_up(&repository);
+    world.write(3 * MIB, 4096, 3);
+    world.write(30 * MIB, 1234, 4);
+    let second = world.back_up(&repository);
+    assert!(first.added.bytes() > 10 * MIB && second.added.bytes() < 100 << 10, "{first:?} {second:?}");
+    assert_eq!(second.size.bytes(), 30 * MIB + 1234);
+    assert_eq!(world.open().unwrap().list().unwrap(), [first.clone(), second.clone()]);
+
+    let listed = world.restic(&["snapshots", "--json"]);
+    for part in [&*first.id, &second.id, "2023-11-14T22:13:20.123Z", "cluster=the-cluster", "/volume.img"] {
+        assert!(listed.contains(part), "{part} in {listed}");
+    }
+    world.assert_restic_restores();
+
+    let backends = RepositoryBackends::new(Arc::new(ReadOnly(world.url().into())), None);
+    let rustic =
+        rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends).unwrap();
+    let rustic = rustic.open(&Credentials::password(&world.store.password)).unwrap();
+    let found = rustic.check(CheckOptions::default().read_data(true)).unwrap();
+    assert!(found.0.is_empty(), "{found:?}");
+    let (rustic, dumped) = (rustic.to_indexed().unwrap(), world.dir.path().join("dumped"));
+    let node = rustic.node_from_snapshot_path("latest:volume.img", |_| true).unwrap();
+    rustic.dump(&node, &mut File::create(&dumped).unwrap()).unwrap();
+    world.assert_is_image(&dumped);
+
+    // Over a file with other content.
+    fs::write(world.dir.path().join("restored"), vec![1; 31 * MIB as usize]).unwrap();
+    world.assert_is_image(&world.restore(&repository, &second).unwrap());
+}
+
+#[test]
+fn holes_are_neither_read_nor_written() {
+    let world = World::new(100 << 30);
+    world.write(50 << 30, MIB, 1);
+    let (repository, read) = (world.init().unwrap(), AtomicU64::new(0));
+    let backup = repository.back_up(&world.source(), &|_, all| read.store(all, Ordering::Relaxed)).unwrap();
+    assert!((MIB..=4 * MIB).contains(&read.into_inner()) && backup.added.bytes() < 2 * MIB, "{backup:?}");
+    let restored = world.restore(&repository, &backup).unwrap();
+    let meta = restored.metadata().unwrap();
+    assert!(meta.len() == 100 << 30 && meta.blocks() * 512 < 4 * MIB, "{meta:?}");
+
+    let hash = |path: &Path| content_hash(path, &CancellationToken::new()).unwrap();
+    assert_eq!(hash(&restored), backup.content);
+    let file = File::options().write(true).open(&restored).unwrap();
+    file.write_all_at(&[0; 100_000], 12345).unwrap();
+    assert_eq!(hash(&restored), backup.content, "zeros count as a hole");
+    file.write_all_at(&[1], 12345).unwrap();
+    assert_ne!(hash(&restored), backup.content);
+}
+
+#[test]
+fn a_large_image_has_large_chunks() {
+    let world = World::new((1 << 40) + 4096);
+    for (at, length, seed) in [(MIB, 100, 1), (7 * MIB, 2 * MIB, 2), (1 << 40, 4096, 3)] {
+        world.write(at, length, seed);
+    }
+    let (repository, read) = (world.init().unwrap(), AtomicU64::new(0));
+    let backup = repository.back_up(&world.source(), &|_, all| read.store(all, Ordering::Relaxed)).unwrap();
+    assert_eq!(read.into_inner(), 3 * 4 * MIB + 4096);
+    let restored = world.restore(&repository, &backup).unwrap();
+    assert_eq!(content_hash(&restored, &CancellationToken::new()).unwrap(), backup.content);
+}
+
+#[test]
+fn a_backup_is_found_by_id_prefix_or_latest_and_only_for_its_cluster() {
+    let world = World::new(MIB);
+    let repository = world.init().unwrap();
+    assert!(matches!(repository.find("latest", None), Err(Error::NoBackup { .. })));
+    // Of 17 ids, two begin with the same digit.
+    let all: Vec<_> = (0..17).map(|_| world.back_up(&repository)).collect();
+    assert_eq!(repository.find("latest", Some(CLUSTER)).unwrap(), all[16]);
+    assert_eq!(repository.find(&all[3].id[..12], None).unwrap(), all[3]);
+    assert!(
+        all.iter().any(|each| matches!(repository.find(&each.id[..1], None), Err(Error::Ambiguous { .. })))
+    );
+    for id in ["", "none"] {
+        assert!(matches!(repository.find(id, None), Err(Error::NoBackup { .. })));
+    }
+    let error = repository.find(&all[0].id, Some("another")).unwrap_err();
+    assert!(matches!(&error, Error::OtherCluster { made_by, .. } if made_by == CLUSTER), "{error}");
+}
+
+#[test]
+fn prune_frees_room_and_keeps_the_rest_whole() {
+    let world = World::new(12 * MIB);
+    world.write(0, 12 * MIB, 1);
+    let repository = world.init().unwrap();
+    let first = world.back_up(&repository);
+    world.write(MIB, 10 * MIB, 2);
+    let second = world.back_up(&repository);
+    let unfinished = world.files("data")[0].with_extension("x#1");
+    fs::write(&unfinished, "of a killed writer").unwrap();
+    assert!(size_of(&world.files("data")) > 22 * MIB);
+
+    repository.prune(&[first.id.clone(), "0".repeat(64)]).unwrap();
+    assert!(size_of(&world.files("data")) < 14 * MIB && !unfinished.exists());
+    assert_eq!(repository.list().unwrap(), std::slice::from_ref(&second));
+    assert!(matches!(world.restore(&repository, &first), Err(Error::NoBackup { .. })));
+    world.assert_is_image(&world.restore(&repository, &second).unwrap());
+    world.assert_restic_restores();
+
+    // And we read what restic has rewritten.
+    world.write(0, 6 * MIB, 3);
+    let third = world.back_up(&repository);
+    world.restic(&["forget", &second.id, "--prune", "--max-unused", "0"]);
+    world.assert_is_image(&world.restore(&repository, &third).unwrap());
+    assert!(world.back_up(&repository).added.bytes() < 100 << 10);
+}
+
+#[test]
+fn uploads_keep_to_the_rate_and_a_slow_one_can_be_cancelled() {
+    let world = World::new(MIB);
+    world.write(0, MIB, 1);
+    let cancel = CancellationToken::new();
+    let repository = world.init_with(cancel.clone()).unwrap();
+    let (rate, begun) = (Some(ByteSize::from_mib(4)), Instant::now());
+    repository.back_up(&Source { rate, ..world.source() }, &|_, _| ()).unwrap();
+    assert!(begun.elapsed() >= Duration::from_millis(250));
+
+    world.write(0, MIB, 2);
+    let for_days = Source { rate: Some(ByteSize::from_bytes(1)), ..world.source() };
+    assert_eq!(repository.back_up(&for_days, &|_, _| cancel.cancel()), Err(Error::Cancelled));
+    assert_eq!(world.files("snapshots").len(), 1);
+}
+
+/// A directory for `rustic_core`, without our code.
+struct ReadOnly(PathBuf);
+
+impl ReadOnly {
+    fn files(&self, of: FileType) -> Vec<(Id, PathBuf)> {
+        let path = self.0.join(of.dirname());
+        let id = |file: &Path| file.file_name().unwrap().to_str().unwrap().parse().unwrap();
+        match of {
+            FileType::Config => vec![(Id::default(), path)],
+            _ => files_in(&path).into_iter().map(|file| (id(&file), file)).collect(),
+        }
+    }
+}
+
+impl ReadBackend for ReadOnly {
+    fn location(&self) -> String {
+        String::new()
+    }
+
+    fn list_with_size(&self, of: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        Ok(self.files(of).into_iter().map(|(id, file)| (id, size_of(&[file]) as u32)).collect())
+    }
+
+    fn read_full(&self, of: FileType, id: &Id) -> RusticResult<Bytes> {
+        Ok(fs::read(self.files(of).into_iter().find(|file| file.0 == *id).unwrap().1).unwrap().into())
+    }
+
+    fn read_partial(&self, of: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
+        Ok(self.read_full(of, id)?.slice(offset as usize..(offset + length) as usize))
+    }
+
+    fn warmup_path(&self, _: FileType, _: &Id) -> String {
+        String::new()
+    }
+}
+
+impl WriteBackend for ReadOnly {
+    fn write_bytes(&self, _: FileType, _: &Id, _: bool, _: BytesList) -> RusticResult<()> {
+        panic!("nothing is written")
+    }
+
+    fn remove(&self, _: FileType, _: &Id, _: bool) -> RusticResult<()> {
+        panic!("nothing is removed")
+    }
+}
