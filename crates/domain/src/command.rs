@@ -28,6 +28,7 @@ pub enum Command {
     Secrets(SecretsCommand),
     Token(TokenCommand),
     User(UserCommand),
+    Volume(crate::volumes::VolumeCommand),
     Webhook(WebhookCommand),
 }
 

@@ -173,6 +173,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
         Command::Secrets(command) => secrets::decide(state, command, context),
         Command::Token(command) => tokens::decide(state, command, context),
         Command::User(command) => users::decide(state, command, context),
+        Command::Volume(command) => crate::volumes::decide::decide(state, command, context),
         Command::Webhook(command) => webhooks::decide(state, command, context),
     }?;
     // One command fits into a batch of the log.

@@ -16,13 +16,14 @@ use crate::{
     scheduler::SchedulerEvent,
     secrets::SecretEvent,
     state::{Holder, Identity, Taken},
+    volumes::VolumeEvent,
     webhooks::WebhookEvent,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, net::Ipv6Addr};
 use types::{
     AppId, ChangeId, DeployId, EnvId, Epoch, EventId, InstanceId, Labels, Name, NamespaceId, NodeId, OrgId,
-    PersonId, ReleaseId, RequestId, RouteId, Timestamp, TokenId, WebhookId,
+    PersonId, ReleaseId, RequestId, RouteId, Timestamp, TokenId, VolumeId, WebhookId,
     manifest::{HttpOptions, Manifest, ProxyProtocol},
     network::{IpPrefix, Ranges},
     plan::{Capacity, Change, NodeRole, PinnedImage, RouteMatch},
@@ -127,6 +128,7 @@ pub enum Subject {
     Webhook(WebhookId),
     /// Those of this environment.
     Secrets(EnvId),
+    Volume(VolumeId),
 }
 
 /// All events.
@@ -326,6 +328,8 @@ pub enum Event {
     PrefixesAssigned { ranges: Ranges, ipv4: Vec<(NodeId, IpPrefix)> },
     /// An event of the scheduler. Since format 4.
     Scheduler(SchedulerEvent),
+    /// An event of volumes. Since format 5.
+    Volume(VolumeEvent),
 }
 
 impl Event {
@@ -365,9 +369,7 @@ impl Event {
             Self::DeployFailed { deploy, .. } => ("deploy.failed", Subject::Deploy(*deploy)),
             Self::ScaleSet { env, .. } => ("scale.set", Subject::Environment(*env)),
             Self::InstanceAllocated { instance, .. } => ("instance.allocated", Subject::Instance(*instance)),
-            Self::InstanceChanged { instance, change, .. } => {
-                (change_kind(change), Subject::Instance(*instance))
-            }
+            Self::InstanceChanged { instance, change, .. } => (kind_of(change), Subject::Instance(*instance)),
             Self::InstanceDraining { instance } => ("instance.draining", Subject::Instance(*instance)),
             Self::InstanceReleased { instance, .. } => ("instance.released", Subject::Instance(*instance)),
             Self::InstanceLost { instance } => ("instance.lost", Subject::Instance(*instance)),
@@ -413,13 +415,14 @@ impl Event {
             Self::ReleaseDeclared { release, .. } => ("release.created", Subject::Release(*release)),
             Self::Overlay(event) => event.describe(),
             Self::Scheduler(event) => event.describe(),
+            Self::Volume(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),
             Self::Registry(event) => (event.kind(), Subject::Org(event.org())),
         }
     }
 }
 
-const fn change_kind(change: &Change) -> &'static str {
+const fn kind_of(change: &Change) -> &'static str {
     match change {
         Change::Preparing => "instance.preparing",
         Change::Waiting { .. } => "instance.waiting",

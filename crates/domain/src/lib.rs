@@ -13,7 +13,7 @@
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
 //! `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `nodes`, `registries`, `requests`,
-//! `routes`, `scheduler`, `secrets`, `tokens`, `users`, `webhooks`.
+//! `routes`, `scheduler`, `secrets`, `tokens`, `users`, `volumes`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
@@ -55,6 +55,7 @@ pub mod state;
 mod tokens;
 mod users;
 pub mod view;
+pub mod volumes;
 pub mod webhooks;
 
 pub use apps::{AppCommand, decide::deletion_events};

@@ -1,6 +1,9 @@
 //! Plans for agents and edges, derived from the state: the same state gives the same plan.
 
-use crate::state::{Instance, InstanceState, NodeState, Release, Route, State};
+use crate::{
+    state::{Instance, InstanceState, NodeState, Release, Route, State},
+    volumes::plans::{mounted, mounts, planned},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -14,6 +17,7 @@ use types::{
         Backend, Defaults, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, PinnedImage,
         RouteMatch, RoutedPort,
     },
+    volume::Mount,
 };
 
 /// The plan of a node; `None` for an unknown node. `identity` is that of this log.
@@ -29,7 +33,8 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         let gone =
             instance.released || matches!(instance.state, InstanceState::Failed | InstanceState::Stopped);
         let names = (org.name.clone(), app.name.clone(), env.name.clone());
-        let spec = specification(names, instance, release, process);
+        let spec =
+            specification(names, instance, release, process, mounts(state, instance_id, &release.manifest));
         let desired = if gone { Desired::Stopped } else { Desired::Running };
         instances.insert(instance_id, InstancePlan { desired, spec });
     }
@@ -38,7 +43,19 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
     let remote = crate::network::remote::remote(state, id, &mut allowed);
     let kept_images = kept_images(state, id);
     let adoption = state.adoption();
-    Some(NodePlan { node: id, cluster, epoch, generation, adoption, instances, allowed, kept_images, remote })
+    let volumes = planned(state, id);
+    Some(NodePlan {
+        node: id,
+        cluster,
+        epoch,
+        generation,
+        adoption,
+        instances,
+        allowed,
+        kept_images,
+        remote,
+        volumes,
+    })
 }
 
 /// The images of releases that were promoted last in each environment that has instances on a node.
@@ -80,6 +97,7 @@ fn specification(
     instance: &Instance,
     release: &Release,
     process: &Process,
+    volumes: Vec<Mount>,
 ) -> InstanceSpec {
     let has_more = release.defaults != Defaults::First;
     let asks_nothing = process.health.is_none() && process.ports.is_empty();
@@ -110,6 +128,7 @@ fn specification(
         pids_limit: Some(process.pids_limit).filter(|most| *most != limits::INSTANCE_PIDS),
         stable: (has_more && asks_nothing).then_some(release.manifest.deploy.settling()),
         routed: if has_more { routed(&release.manifest, &instance.process) } else { BTreeMap::new() },
+        volumes,
     }
 }
 
@@ -126,6 +145,7 @@ pub(crate) fn runs_alike(
     image == wanted
         && one.config == other.config
         && routed(one, name) == routed(other, name)
+        && mounted(one, name) == mounted(other, name)
         && Process { replicas: is.replicas, placement: is.placement.clone(), ..was.clone() } == *is
 }
 

@@ -7,6 +7,7 @@ use std::{
 use types::{
     DurationMs, Generation, InstanceId, NodeId, PortRange, Timestamp, limits,
     plan::{Listening, Reason},
+    volume::NodeVolumes,
 };
 
 /// State outside the log: leases and acknowledgements. Not events.
@@ -56,6 +57,8 @@ pub struct RoleStatus {
     pub draining: BTreeSet<InstanceId>,
     /// Ports of its machine that are listened on.
     pub ports: Arc<Listening>,
+    /// Its room for volumes and their usage; `None` if its agent knows no volumes.
+    pub volumes: Option<Arc<NodeVolumes>>,
 }
 
 impl NodeStatus {

@@ -75,6 +75,8 @@ pub enum Rejection {
     Port(#[from] PortRefusal),
     #[error(transparent)]
     Range(#[from] crate::RangeRefusal),
+    #[error(transparent)]
+    Volume(#[from] crate::volumes::VolumeRefusal),
 }
 
 impl Rejection {
@@ -108,6 +110,7 @@ impl Rejection {
             Self::Config(refusal) => refusal.code(),
             Self::Secrets(refusal) => refusal.code(),
             Self::Port(refusal) => refusal.code(),
+            Self::Volume(refusal) => refusal.code(),
         }
     }
 

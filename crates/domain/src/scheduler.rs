@@ -40,6 +40,18 @@ pub enum Alert {
     Partition,
     /// A drain cannot go on.
     DrainStuck,
+    /// A node's disk is nearly full. Since format 5, as are those below.
+    DiskPressure,
+    /// The last backup of a volume failed. This and those below are raised for each volume.
+    VolumeBackupFailed,
+    /// The last verification of a volume failed, or its last proven copy is too old.
+    VolumeUnproven,
+    /// A volume is nearly full.
+    VolumeFull,
+    /// The file system of a volume is damaged or gone.
+    VolumeDamaged,
+    /// The node of a volume is offline.
+    VolumeNodeLost,
 }
 
 impl Alert {
@@ -52,6 +64,12 @@ impl Alert {
             Self::EdgeDown => "edge.down",
             Self::Partition => "overlay.partition",
             Self::DrainStuck => "drain.stuck",
+            Self::DiskPressure => "disk.pressure",
+            Self::VolumeBackupFailed => "volume.backup_failed",
+            Self::VolumeUnproven => "volume.unproven",
+            Self::VolumeFull => "volume.nearly_full",
+            Self::VolumeDamaged => "volume.damaged",
+            Self::VolumeNodeLost => "volume.node_lost",
         }
     }
 }
@@ -195,7 +213,9 @@ impl State {
         let mut releases = self.envs.get(&env)?.releases.iter();
         releases.find(|id| Self::declares_unique(self.releases.get(*id), process))?;
         let is_unique = Self::declares_unique(Some(release), process);
-        let others = self.instances_of(env).filter(|(_, other)| other.process == *process);
+        let others = self
+            .instances_of(env)
+            .filter(|(id, other)| other.process == *process && !self.is_fenced_off(*id));
         let rivals = others.filter(|(_, other)| self.may_run(other) && (is_unique || self.is_unique(other)));
         // One on an offline node takes longest.
         rivals.max_by_key(|(_, other)| self.scheduler.offline.contains_key(&other.node)).map(|(id, _)| id)
@@ -247,6 +267,9 @@ pub(crate) fn decide(state: &State, command: &SchedulerCommand) -> Result<Decisi
     let event = match command {
         SchedulerCommand::ConfirmLost { node, shown, confirmed } => {
             return confirm_lost(state, *node, shown, confirmed);
+        }
+        SchedulerCommand::Raise { alert, .. } if *alert >= Alert::DiskPressure && state.format < 5 => {
+            return Err(Rejection::NotUpgraded);
         }
         SchedulerCommand::Raise { alert, text } if !is_raised(alert) => {
             let text = text.chars().take(limits::DETAIL_CHARS).collect();

@@ -5,7 +5,7 @@
 //! nothing and can be kept, read or written out elsewhere while the writer goes on.
 //!
 //! Invariants, decided before an event is written:
-//! - `memory_is_never_oversubscribed`: a node's `used` is the sum of the caps placed on it and
+//! - `memory_is_never_oversubscribed`: a node's `used` is the sum of the caps placed on it (a hand-over counts once) and
 //!   never above its capacity. Asserted where it is changed, in production too: a log that breaks it
 //!   was not written by this code, and going on would hand out memory that is not there.
 //! - a name, a host, a port and a request id are each held by one owner at most.
@@ -22,6 +22,7 @@ pub use crate::config::state::{
 };
 pub use crate::deploys::releases::{Release, ReleaseState};
 pub use crate::deploys::state::{Deploy, DeployState, Environment, Failure};
+pub use crate::instances::handover::Predecessors;
 pub use crate::instances::state::{Crash, Instance, InstanceState};
 pub use crate::network::Network;
 pub use crate::nodes::state::{Node, NodeState};
@@ -32,6 +33,7 @@ pub use crate::scheduler::{Raised, Scheduler};
 pub use crate::secrets::state::{Bundle, BundleVersion, SecretValue, Secrets};
 pub use crate::tokens::Token;
 pub use crate::users::state::{Holder, Identity, Link, Person, Scope};
+pub use crate::volumes::{Volume, Volumes};
 pub use crate::webhooks::{Webhook, Webhooks};
 
 use crate::{
@@ -82,6 +84,8 @@ pub struct State {
     pub instances: OrdMap<InstanceId, Arc<Instance>>,
     pub env_instances: OrdSet<(EnvId, InstanceId)>,
     pub node_instances: OrdSet<(NodeId, InstanceId)>,
+    /// Of the instances with volumes that still wait for others to stop.
+    pub predecessors: OrdMap<InstanceId, Predecessors>,
     pub routes: OrdMap<RouteId, Route>,
     pub route_keys: OrdMap<RouteMatch, RouteId>,
     pub env_routes: OrdSet<(EnvId, RouteId)>,
@@ -106,6 +110,7 @@ pub struct State {
     pub logins: RegistryLogins,
     pub certificates: Certificates,
     pub scheduler: Scheduler,
+    pub volumes: Volumes,
     pub overlay: crate::overlay::Overlay,
     /// The event that last changed what edges do.
     pub edge_generation: Generation,
@@ -129,8 +134,10 @@ impl State {
             Event::Secrets(event) => self.apply_secrets(envelope, event),
             Event::Registry(event) => self.apply_registry(envelope, event),
             Event::Certificate(event) => self.apply_certificate(envelope, event),
+            Event::Volume(event) => self.apply_volume(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }
+        self.follow_volumes(envelope);
         self.apply_overlay(envelope);
     }
 
@@ -149,7 +156,11 @@ impl State {
             Subject::Request(id) => self.apply_request(envelope, id),
             Subject::Member(id) => self.apply_member(envelope, id),
             Subject::Person(id) => self.apply_person(envelope, id),
-            Subject::Namespace(_) | Subject::Change(_) | Subject::Webhook(_) | Subject::Secrets(_) => {}
+            Subject::Namespace(_)
+            | Subject::Change(_)
+            | Subject::Webhook(_)
+            | Subject::Secrets(_)
+            | Subject::Volume(_) => {}
         }
     }
 
@@ -169,6 +180,7 @@ impl State {
         !(self.envs.ptr_eq(&before.envs)
             && self.edge_generation == before.edge_generation
             && self.nodes.ptr_eq(&before.nodes)
+            && self.volumes.stores.ptr_eq(&before.volumes.stores)
             && self.members.ptr_eq(&before.members)
             && self.webhooks.all.ptr_eq(&before.webhooks.all)
             && config.due.ptr_eq(&old.due)
@@ -200,6 +212,7 @@ impl State {
             Subject::Change(id) => self.config.changes.get(&id).map(|change| change.sequence),
             Subject::Webhook(id) => self.webhooks.all.get(&id).map(|webhook| webhook.sequence),
             Subject::Secrets(env) => self.secrets.bundles.get(&env).map(|bundle| bundle.sequence),
+            Subject::Volume(id) => self.volumes.get(id).map(|volume| volume.sequence),
             Subject::Request(_) => None,
         };
         so_far.unwrap_or(0) + 1
@@ -244,12 +257,13 @@ impl State {
         self.env_names.get(&(env.app, env.name.clone())) != Some(&id)
     }
 
-    /// Whether an environment runs nothing, routes nothing, is about to do neither, and has no secrets.
+    /// Whether an environment runs nothing, routes nothing, is about to do neither, and has no secrets or volumes.
     pub fn is_idle(&self, id: EnvId) -> bool {
         let rests = |env: &Arc<Environment>| env.serving.is_none() && env.rolling.is_none();
         self.envs.get(&id).is_none_or(rests)
             && self.routes_of(id).next().is_none()
             && !self.secrets.bundles.contains_key(&id)
+            && self.env_has_no_volumes(id).is_ok()
             && !self.instances_of(id).any(|(_, instance)| instance.holds_memory())
     }
 

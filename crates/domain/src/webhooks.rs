@@ -23,6 +23,7 @@ use crate::{
     scheduler::{Alert, SchedulerEvent},
     secrets::Sealed,
     state::State,
+    volumes::VolumeEvent,
 };
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,7 @@ pub enum ChannelKind {
 }
 
 /// What a notification channel can report.
-pub const ALERTS: [&str; 10] = [
+pub const ALERTS: [&str; 16] = [
     "deploy.failed",
     "backup.failed",
     "node.offline",
@@ -60,6 +61,12 @@ pub const ALERTS: [&str; 10] = [
     Alert::Suspicion.name(),
     Alert::MoveLimit.name(),
     Alert::Restarted.name(),
+    Alert::DiskPressure.name(),
+    Alert::VolumeBackupFailed.name(),
+    Alert::VolumeUnproven.name(),
+    Alert::VolumeFull.name(),
+    Alert::VolumeDamaged.name(),
+    Alert::VolumeNodeLost.name(),
 ];
 
 /// An event that was sent often enough.
@@ -372,6 +379,9 @@ impl State {
             {
                 ("certificate.expiring", Some(*org))
             }
+            Event::Volume(VolumeEvent::AlertRaised { volume, alert, .. }) => {
+                (alert.name(), self.volumes.get(*volume).map(|volume| volume.org))
+            }
             // Nodes and backups serve all orgs.
             Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => ("node.offline", None),
             Event::Scheduler(SchedulerEvent::AlertRaised { alert, .. }) => (alert.name(), None),
@@ -518,7 +528,9 @@ fn create_channel(
         || alerts.iter().any(|alert| !ALERTS.contains(&&**alert))
     {
         let why = "must be some of deploy.failed, backup.failed, node.offline, certificate.expiring, edge.down, \
-                   overlay.partition, drain.stuck, scheduler.suspicion, scheduler.move_limit, scheduler.restarted";
+                   overlay.partition, drain.stuck, scheduler.suspicion, scheduler.move_limit, scheduler.restarted, \
+                   disk.pressure, volume.backup_failed, volume.unproven, volume.nearly_full, volume.damaged, \
+                   volume.node_lost";
         return Err(Rejection::Invalid { what: "what the channel reports".to_owned(), why });
     }
     let webhook = WebhookId::from_parts(context.now, context.dice(0));

@@ -33,6 +33,7 @@ fn delete_environment(
 ) -> Result<Decision, Rejection> {
     let env = find_env(state, id)?;
     let label = state.env_label(id);
+    state.env_has_no_volumes(id)?;
     check(&Content::of_env(state, id), shown, confirmed)?;
     if confirmed.is_none() && !state.is_idle(id) {
         return Err(Rejection::Unconfirmed { what: format!("environment {label}") });
@@ -54,6 +55,7 @@ fn delete(
     check(&Content::of_app(state, id), shown, confirmed)?;
     let mut events = Vec::new();
     for (env, _) in environments(state, id) {
+        state.env_has_no_volumes(env)?;
         if confirmed.is_none() {
             return Err(Rejection::Unconfirmed { what: format!("app {}", app.name) });
         }

@@ -103,6 +103,9 @@ fn created(
     if state.format < 4 && manifest.processes.values().any(|process| process.unique) {
         return Err(Rejection::NotUpgraded);
     }
+    if state.format < crate::volumes::FORMAT && !manifest.volumes.is_empty() {
+        return Err(Rejection::NotUpgraded);
+    }
     let (manifest, image) = (Box::new(manifest.clone()), image.clone());
     match (state.format >= 2, first::fits(&manifest)) {
         (true, _) => Ok(Event::ReleaseDeclared { release, env, number, manifest, image, content }),
@@ -121,6 +124,7 @@ fn apply(
 ) -> Result<Decision, Rejection> {
     manifest.check()?;
     requirements::config(state, org, manifest)?;
+    requirements::store(state, org, manifest)?;
     let Target { app, env, mut events } = place(state, org, &manifest.app, env_name, context)?;
     let existing = state.envs.get(&env);
     spare_host::check(state, (org, env), (manifest, state.replicas(existing.map(Arc::as_ref), manifest)))?;

@@ -1,4 +1,4 @@
-//! Checks before a deploy: memory, and namespaces of configuration.
+//! Checks before a deploy: memory, a store for backups, and namespaces of configuration.
 
 use super::DeployKind;
 use crate::{
@@ -32,7 +32,8 @@ pub(crate) fn room(
         let wanted = process.memory.bytes();
         let is_allowed = |node: &Node| node.takes_instances() && process.placement.allows(&node.labels);
         let nodes = || state.nodes.iter().filter(|(_, node)| is_allowed(node));
-        if process.unique || nodes().any(|(_, node)| node.free() >= process.memory) {
+        let stops_first = process.unique || manifest.volumes_of(name).next().is_some();
+        if stops_first || nodes().any(|(_, node)| node.free() >= process.memory) {
             continue;
         }
         let is_kept = |found: &Instance| {
@@ -58,6 +59,15 @@ pub(crate) fn room(
         }
     }
     Ok(())
+}
+
+/// Rejects a manifest that asks for backups in an org that has no store for them.
+pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<(), Rejection> {
+    let place = manifest.volumes.iter().position(|volume| volume.backup.is_some());
+    let Some(place) = place.filter(|_| !state.volumes.stores.contains_key(&org)) else { return Ok(()) };
+    let problem =
+        "this org has no backup store: set one with holdfast volumes store set, or leave backup out";
+    Err(Unsound { path: format!("volumes[{place}].backup"), problem: problem.to_owned() }.into())
 }
 
 /// Whether the org has every namespace of configuration that a manifest names.

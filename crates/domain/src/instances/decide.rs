@@ -1,6 +1,9 @@
 //! Decisions about instances.
 
-use super::InstanceCommand;
+use super::{
+    InstanceCommand,
+    handover::{self, Seat},
+};
 use crate::{
     command::Context,
     decide::{Decision, conflict, done, missing},
@@ -8,7 +11,7 @@ use crate::{
     node_plans::ways,
     nodes::NodeHealth,
     rejection::Rejection,
-    state::{Instance, InstanceState, State},
+    state::{Instance, InstanceState, Release, State},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,13 +33,63 @@ pub(crate) fn decide(
         InstanceCommand::Allocate { env, process, deploy, node } => {
             allocate(state, *env, process, *deploy, *node, context)
         }
+        InstanceCommand::AllocateReplica { env, process, replica, deploy, node } => {
+            allocate_replica(state, *env, (process, *replica), *deploy, *node, context)
+        }
+        InstanceCommand::HandOver { instance } => handover::hand_over(state, *instance),
         InstanceCommand::Drain { instance } => drain(state, *instance),
         InstanceCommand::Release { instance, forced } => release(state, *instance, *forced),
         InstanceCommand::Lose { instance } => lose(state, *instance),
     }
 }
 
-/// Places one instance. `memory_is_never_oversubscribed` is decided here and nowhere else.
+/// The release of a deploy that may get instances of this process.
+fn target<'a>(
+    state: &'a State,
+    env: EnvId,
+    process: &Name,
+    deploy: DeployId,
+) -> Result<(ReleaseId, &'a Arc<Release>), Rejection> {
+    let environment = state.envs.get(&env).ok_or_else(|| missing(format!("environment {env}")))?;
+    if state.placed_for(environment) != Some(deploy) {
+        return Err(conflict(format!("deploy {deploy}"), "no longer the target", "get instances"));
+    }
+    let id = state.deploys.get(&deploy).ok_or_else(|| missing(format!("deploy {deploy}")))?.release;
+    let release = state.releases.get(&id).ok_or_else(|| missing(format!("release {id}")))?;
+    match release.manifest.processes.contains_key(process) {
+        true => Ok((id, release)),
+        false => Err(missing(format!("process {process}"))),
+    }
+}
+
+/// Places one instance with its volumes.
+fn allocate_replica(
+    state: &State,
+    env: EnvId,
+    (process, replica): (&Name, u32),
+    deploy: DeployId,
+    node: NodeId,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let (release, Release { manifest, .. }) =
+        target(state, env, process, deploy).map(|(id, it)| (id, it.as_ref()))?;
+    let is_wanted = state.wanted(&state.envs[&env]).get(process).is_some_and(|wanted| replica < *wanted);
+    if !is_wanted || manifest.volumes_of(process).next().is_none() {
+        return Err(conflict(
+            format!("replica {replica} of {process}"),
+            "not wanted with volumes",
+            "be placed",
+        ));
+    }
+    let instance = InstanceId::from_parts(context.now, context.dice(0));
+    let seat = Seat { env, manifest, process, replica };
+    let mut events = handover::allocate(state, (seat, deploy), (instance, node), context)?;
+    let (process, address) = (process.clone(), address_of(state.nodes[&node].prefix, instance));
+    events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node, address });
+    Ok(done(events, "placed"))
+}
+
+/// Places one instance. `memory_is_never_oversubscribed` is decided here, and in [`handover::allocate`].
 fn allocate(
     state: &State,
     env: EnvId,
@@ -45,15 +98,11 @@ fn allocate(
     node_id: NodeId,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let environment = state.envs.get(&env).ok_or_else(|| missing(format!("environment {env}")))?;
-    if state.placed_for(environment) != Some(deploy) {
-        return Err(conflict(format!("deploy {deploy}"), "no longer the target", "get instances"));
+    let (release_id, release) = target(state, env, process, deploy)?;
+    let wanted = &release.manifest.processes[process];
+    if release.manifest.volumes_of(process).next().is_some() {
+        return Err(conflict(format!("process {process}"), "declared with volumes", "run without them"));
     }
-    let target = state.deploys.get(&deploy).ok_or_else(|| missing(format!("deploy {deploy}")))?;
-    let release =
-        state.releases.get(&target.release).ok_or_else(|| missing(format!("release {}", target.release)))?;
-    let wanted =
-        release.manifest.processes.get(process).ok_or_else(|| missing(format!("process {process}")))?;
     if let Some(rival) = state.rival(env, release, process) {
         let is = format!("unique and instance {rival} may still run");
         return Err(conflict(format!("process {process}"), is, "get another instance"));
@@ -78,7 +127,7 @@ fn allocate(
         instance,
         env,
         process: process.clone(),
-        release: target.release,
+        release: release_id,
         deploy,
         node: node_id,
         address: address_of(node.prefix, instance),
@@ -117,6 +166,15 @@ fn needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Reje
         return Ok(());
     }
     let Some(env) = state.envs.get(&instance.env) else { return Ok(()) };
+    if state.is_pinned(id, instance) {
+        return Err(conflict(format!("instance {id}"), "needed: it has the volumes of its replica", "drain"));
+    }
+    // No other instance serves the data of a replica that is not wanted any more.
+    let is_surplus =
+        |replica| state.wanted(env).get(&instance.process).is_some_and(|wanted| replica >= *wanted);
+    if state.replica_of(id).is_some_and(is_surplus) {
+        return Ok(());
+    }
     let stays = |target| {
         state.is_as_of(instance, target)
             && takes_instances(state, instance.node)
@@ -186,6 +244,9 @@ fn lose(state: &State, id: InstanceId) -> Result<Decision, Rejection> {
     if state.nodes.get(&instance.node).is_some_and(|node| node.health == NodeHealth::Reachable) {
         return Err(conflict(format!("instance {id}"), "on a node that has returned", "be given up"));
     }
+    if state.is_pinned(id, instance) {
+        return Err(conflict(format!("instance {id}"), "bound to its volumes", "be given up"));
+    }
     Ok(done(vec![Event::InstanceLost { instance: id }], "lost with its node"))
 }
 
@@ -199,6 +260,9 @@ fn report(state: &State, node: NodeId, transitions: &[Transition]) -> Decision {
         else {
             continue;
         };
+        if !state.can_record(&transition.change) {
+            continue;
+        }
         let last = newest.entry(transition.instance).or_insert(instance.report);
         if transition.sequence <= *last {
             continue;

@@ -1,6 +1,7 @@
 //! Instances: placed and drained by the planner, moved along by what agents report.
 
 pub(crate) mod decide;
+pub(crate) mod handover;
 pub(crate) mod state;
 
 use types::{DeployId, EnvId, InstanceId, Name, NodeId, plan::Transition};
@@ -13,6 +14,10 @@ pub enum InstanceCommand {
     Report { node: NodeId, transitions: Vec<Transition> },
     /// Places an instance on a node.
     Allocate { env: EnvId, process: Name, deploy: DeployId, node: NodeId },
+    /// Places the instance of one replica of a process with volumes, and creates those that it lacks.
+    AllocateReplica { env: EnvId, process: Name, replica: u32, deploy: DeployId, node: NodeId },
+    /// The instance is prepared: those that it waits for are stopped at once.
+    HandOver { instance: InstanceId },
     /// No new connection may reach the instance.
     Drain { instance: InstanceId },
     /// The instance may be stopped; `forced` if edges still send to it.

@@ -199,6 +199,7 @@ impl State {
             }
             _ => {}
         }
+        self.follow_successors(envelope, id);
     }
 
     fn apply_allocated(&mut self, envelope: &Envelope) {
@@ -239,14 +240,21 @@ impl State {
         self.node_instances.insert((node, instance));
         self.add_hosted(envelope, env, node);
         self.touch_node(envelope, node);
-        self.charge(node, memory, cpu, Charge::Take);
+        self.charge(node, self.memory_of(instance), cpu, Charge::Take);
         self.touch_env(env, envelope);
     }
 
     fn apply_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) {
         match change {
             Change::Preparing => self.step_instance(envelope, id, Preparing),
-            Change::Booting => self.step_instance(envelope, id, Booting),
+            Change::Booting => {
+                if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
+                    instance.reason.take_if(|(reason, _)| {
+                        matches!(reason, Reason::VolumeInUse | Reason::VolumeUnavailable)
+                    });
+                }
+                self.step_instance(envelope, id, Booting);
+            }
             Change::Ready => {
                 self.step_instance(envelope, id, Ready);
                 self.note_ready(envelope, id);
@@ -256,7 +264,18 @@ impl State {
                 self.note_reason(id, Reason::HealthLost, detail);
                 self.step_instance(envelope, id, Booting);
             }
-            Change::Waiting { reason, detail } => self.note_reason(id, *reason, detail),
+            Change::Waiting { reason, detail } => {
+                self.note_reason(id, *reason, detail);
+                // The planner waits for this one.
+                if let Some(found) = self.instances.get(&id).filter(|_| *reason == Reason::VolumeInUse) {
+                    self.touch_env(found.env, envelope);
+                }
+                // Its agent stops an instance whose volume cannot be used any more.
+                let is_ready = self.instances.get(&id).is_some_and(|found| found.state == Ready);
+                if is_ready && matches!(reason, Reason::VolumeDamaged | Reason::VolumeUnavailable) {
+                    self.step_instance(envelope, id, Booting);
+                }
+            }
             Change::Crashed { reason, detail, restarts } => {
                 self.count_failure(envelope, id, *reason, detail);
                 self.note_reason(id, *reason, detail);
@@ -339,11 +358,12 @@ impl State {
         if !found.holds_memory() {
             return;
         }
-        let (node, memory, cpu) = (found.node, found.memory, found.cpu);
+        let (node, memory, cpu) = (found.node, self.freed_by(id, found), found.cpu);
         self.step_instance(envelope, id, Draining);
         self.step_instance(envelope, id, Stopped);
         if self.instances.get(&id).is_some_and(|found| !found.holds_memory()) {
             self.charge(node, memory, cpu, Charge::Give);
+            self.end_waits(envelope, id);
         }
     }
 
@@ -351,6 +371,8 @@ impl State {
         if let Some(gone) = self.instances.remove(&id) {
             self.env_instances.remove(&(gone.env, id));
             self.node_instances.remove(&(gone.node, id));
+            self.follow_instance(envelope, id);
+            self.end_waits(envelope, id);
             self.remove_hosted(envelope, gone.env, gone.node);
             self.touch_node(envelope, gone.node);
             self.touch_env(gone.env, envelope);

@@ -141,8 +141,13 @@ impl State {
         for target in self.targets(env) {
             self.touch_relation(envelope, env, target);
         }
-        let before = self.allows(env).into_iter().cloned().collect();
+        let before: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
         self.change_grants(envelope, env, &before, &BTreeSet::new());
+        // Grants within one node end too. Servers of earlier formats do not count that as a new plan.
+        if self.format >= 5 && !before.is_empty() {
+            let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
+            nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
+        }
     }
 
     /// Notes that a node has entered the overlay: names resolve to more instances. Its agent may also have stored its

@@ -172,6 +172,7 @@ fn remove(state: &State, id: NodeId, shown: &Content, confirmed: &Confirmed) -> 
         let is = format!("{:?}", node.state).to_lowercase();
         return refuse(is, "be removed: disable it first");
     }
+    state.node_has_no_volumes(id)?;
     let holds = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
     let is_declared_off = confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
     match node.health {

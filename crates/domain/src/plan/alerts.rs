@@ -6,8 +6,12 @@ use crate::{
     nodes::NodeHealth,
     scheduler::{Alert, SchedulerCommand},
     state::{NodeState, State},
+    volumes,
 };
-use types::{Timestamp, limits, plan::NodeRole};
+use types::{
+    Timestamp, limits,
+    plan::{NodeRole, Reason},
+};
 
 /// The alerts to raise and to clear.
 pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
@@ -22,8 +26,12 @@ pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     // A new leader knows too little to raise or clear these.
     if now >= observed.since.plus(observed.lease().max(limits::LEASE_OFFLINE)) {
         steps.push(alert(state, Alert::EdgeDown, edges_down(state, observed, now)));
+        if state.format >= volumes::FORMAT {
+            steps.push(alert(state, Alert::DiskPressure, full_disks(state, observed)));
+        }
     }
-    steps.into_iter().flatten().collect()
+    let of_volumes = volumes::alerts::steps(state, observed, now);
+    steps.into_iter().flatten().chain(of_volumes).take(limits::PLAN_STEPS).collect()
 }
 
 /// Raises an alert if there are findings, and clears it if there are none. `None` if nothing changes.
@@ -49,8 +57,17 @@ fn edges_down(state: &State, observed: &Observed, now: Timestamp) -> Vec<String>
     down.map(|(_, node)| format!("the edge of {} does not renew its lease", node.name)).collect()
 }
 
+/// Reachable nodes under disk pressure.
+fn full_disks(state: &State, observed: &Observed) -> Vec<String> {
+    let full = state.nodes.iter().filter(|(id, node)| {
+        node.health == NodeHealth::Reachable
+            && observed.agent(**id).is_some_and(|agent| agent.pressure == Some(Reason::DiskFull))
+    });
+    full.map(|(_, node)| format!("the disk of {} is nearly full", node.name)).collect()
+}
+
 /// The first few texts as one; none if there are none.
-fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> {
+pub(crate) fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> {
     let mut named: Vec<String> = texts.by_ref().take(limits::ALERT_NAMED).collect();
     let more = texts.count();
     named.extend((more > 0).then(|| format!("and {more} more")));

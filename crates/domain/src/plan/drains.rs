@@ -6,6 +6,7 @@
 use super::{
     Observed,
     explain::{placing_text, replica_text},
+    explain_volumes::staying_text,
     fresh,
     survey::{Group, Mode, Replica, Survey},
 };
@@ -57,6 +58,9 @@ fn obstacle(survey: &Survey<'_>, name: &Name, group: &Group<'_>, node: NodeId) -
     if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(survey.open_wait(it.instance)))) {
         return Some(replica_text(survey, late));
     }
+    if let Some(text) = staying_text(survey, group, node) {
+        return Some(text);
+    }
     group.old.iter().find(is_here)?;
     if matches!(survey.mode, Mode::Idle) {
         return Some(
@@ -102,7 +106,7 @@ fn sources(survey: &Survey<'_>, group: &Group<'_>) -> BTreeSet<NodeId> {
 fn under_way(state: &State, node: NodeId) -> u32 {
     let is_reachable = |id| state.nodes.get(&id).is_some_and(|node| node.health == NodeHealth::Reachable);
     let mut moving = BTreeSet::new();
-    for (_, instance) in state.instances_on(node) {
+    for (_, instance) in state.instances_on(node).filter(|(id, _)| state.replica_of(*id).is_none()) {
         let Some(env) = state.envs.get(&instance.env).filter(|env| env.rolling.is_none()) else { continue };
         let has_replacement = || {
             let own = state.instances_of(instance.env).filter(|(_, it)| it.process == instance.process);

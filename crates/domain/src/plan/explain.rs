@@ -3,6 +3,7 @@
 use super::{
     Observed,
     explain_placement::{moving_text, spare_host_lines},
+    explain_volumes::{self, hand_over_text, snapshots_text, volume_lines},
     fresh,
     liveness::move_hold,
     placement::Fleet,
@@ -57,6 +58,7 @@ pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -
     for (name, group) in &survey.groups {
         lines.extend(process_line(&survey, name, group));
     }
+    lines.extend(volume_lines(&survey));
     route_lines(&survey, &mut lines);
     node_lines(&survey, &mut lines);
     lines.extend(spare_host_lines(&survey));
@@ -157,7 +159,7 @@ pub fn way_back(state: &State, id: DeployId) -> Option<String> {
     let deploy = state.deploys.get(&id)?;
     let env = state.envs.get(&deploy.env)?;
     let serves = serves(state, deploy.env);
-    match deploy.state {
+    let way = match deploy.state {
         DeployState::Failed if env.serving.is_none() => Some(format!("{serves}; fix and apply again")),
         DeployState::Failed if deploy.kind == DeployKind::Secrets => {
             Some(format!("{serves}; holdfast secrets rollback, or set them again"))
@@ -168,7 +170,8 @@ pub fn way_back(state: &State, id: DeployId) -> Option<String> {
             Some(format!("holdfast rollback {number}, or fix and apply again"))
         }
         _ => None,
-    }
+    }?;
+    Some(snapshots_text(state, deploy).map(|snapshots| format!("{way}; {snapshots}")).unwrap_or(way))
 }
 
 /// What answers now in an environment, by release.
@@ -270,9 +273,18 @@ fn troubles(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Vec<String> 
     if let Some(text) = placing_text(survey, name, group) {
         texts.push(text);
     }
-    texts.extend(rival_text(survey, group));
-    texts.extend(moving_text(survey, name, group));
-    if !group.stranded.is_empty() {
+    if group.has_volumes {
+        texts.extend(hand_over_text(survey, group));
+    } else {
+        texts.extend(rival_text(survey, group));
+        texts.extend(moving_text(survey, name, group));
+    }
+    if group.has_volumes && !group.stranded.is_empty() {
+        texts.push(format!(
+            "{} on offline nodes with their volumes, and not started elsewhere",
+            group.stranded.len()
+        ));
+    } else if !group.stranded.is_empty() {
         texts.push(format!("{} on offline nodes, routed to until replaced", group.stranded.len()));
     }
     if !group.old.is_empty() {
@@ -283,7 +295,8 @@ fn troubles(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Vec<String> 
 
 /// Why what is missing of a process is not placed.
 pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
-    if (survey.strategy == Strategy::Recreate || group.unique) && !group.old.is_empty() {
+    if !group.has_volumes && (survey.strategy == Strategy::Recreate || group.unique) && !group.old.is_empty()
+    {
         let unplaced = survey.unplaced_alone()?;
         return Some(format!("even without the old ones, which go on, {unplaced}"));
     }
@@ -293,6 +306,9 @@ pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) 
     if let Some(until) = survey.held_until() {
         let row = survey.env.failed_in_a_row;
         return Some(format!("{row} failures in a row: the next is placed at {until}"));
+    }
+    if group.has_volumes {
+        return explain_volumes::placing_text(survey, name, group);
     }
     let mut fleet = Fleet::new(survey.state, survey.observed, survey.now);
     let placed = fleet.place(survey.state, &ask(survey, name, survey.room(group))?);
@@ -406,7 +422,7 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
         let Some(node) = survey.state.nodes.get(&id) else { continue };
         let pressure = survey.observed.agent(id).and_then(|seen| seen.pressure);
         let apart = survey.observed.nodes.get(&id).and_then(|seen| seen.apart.clone());
-        let (actual, why) = match (node.health, node.state, pressure) {
+        let (actual, mut why) = match (node.health, node.state, pressure) {
             _ if apart.is_some() => ("apart".to_owned(), apart.unwrap_or_default()),
             (NodeHealth::Offline, _, _) => {
                 let hold = move_hold(survey.state, survey.observed, (survey.env_id, id), survey.now);
@@ -427,6 +443,11 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
             }
             _ => continue,
         };
+        let moves = node.health == NodeHealth::Offline || node.state != NodeState::Active;
+        let mut own = survey.state.volumes.of_env(survey.env_id);
+        if moves && own.any(|(_, volume)| volume.node == id && volume.is_current()) {
+            why.push_str("; processes with volumes there are not started elsewhere");
+        }
         lines.push(Difference {
             severity: Severity::Problem,
             subject: format!("node {}", node.name),

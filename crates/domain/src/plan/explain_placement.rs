@@ -42,6 +42,9 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
         for ((id, obstacle), choice) in verdicts.into_iter().take(limits::EXPLAINED_NODES) {
             let node = &state.nodes[&id];
             let mut why = matched(state, node, &ask);
+            if group.has_volumes && running.contains_key(&id) {
+                why.push("has the volumes of its instances".to_owned());
+            }
             why.push(obstacle.unwrap_or_else(|| {
                 let cpu = format!("{} of {} CPU allocated", node.cpu_used, node.capacity.cpu);
                 format!("choice {choice} for another instance: {} free, {cpu}", node.free())

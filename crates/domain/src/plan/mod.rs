@@ -15,6 +15,7 @@
 //!   desired count unchanged. With `recreate` no old instance runs beside a new one, except on lost nodes.
 //! - an instance on an offline node is given up only when enough others are available. A `unique` one is replaced only
 //!   when it is known to have stopped.
+//! - an instance with volumes runs only on their node, and is replaced only by a hand-over, which stops it first.
 //! - bounded: one pass returns at most [`limits::PLAN_STEPS`] steps.
 
 mod alerts;
@@ -24,14 +25,18 @@ mod drains;
 mod edges;
 mod explain;
 mod explain_placement;
+mod explain_volumes;
+mod handover;
 mod liveness;
 pub mod placement;
 mod rollout;
+mod sites;
 pub(crate) mod spare_host;
 mod spread;
 mod survey;
 
 pub use crate::observed::{NodeStatus, Observed, RoleStatus};
+pub(crate) use alerts::listed;
 pub use alerts::{alert, alerts};
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
@@ -41,6 +46,7 @@ pub use explain::{Difference, Severity, explain, serves, way_back};
 pub use explain_placement::{Candidate, candidates};
 pub use liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
+pub use sites::check_volumes;
 
 use crate::{command::Command, observed::fresh};
 use types::{DurationMs, EventId, limits};

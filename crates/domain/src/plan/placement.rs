@@ -76,6 +76,27 @@ pub struct Unplaced {
     pub reasons: Vec<String>,
 }
 
+impl Unplaced {
+    /// From one reason for each node.
+    pub(super) fn of(mut reasons: Vec<String>) -> Self {
+        let all = reasons.len();
+        reasons.truncate(REASONS);
+        Self::among(reasons, all)
+    }
+
+    /// From the first reasons of so many nodes.
+    fn among(mut reasons: Vec<String>, nodes: usize) -> Self {
+        let more = nodes - reasons.len();
+        if more > 0 {
+            reasons.push(format!("and {more} nodes more"));
+        }
+        if reasons.is_empty() {
+            reasons.push("no node has joined as an agent".to_owned());
+        }
+        Self { reasons }
+    }
+}
+
 impl std::fmt::Display for Unplaced {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "no node has room: {}", self.reasons.join("; "))
@@ -322,14 +343,7 @@ impl Fleet {
 
     fn unplaced(&self, ask: &Ask, tallies: &[Tally]) -> Unplaced {
         let named = self.excluded(ask, tallies).take(REASONS);
-        let mut reasons: Vec<String> = named.map(|(_, name, why)| format!("{name} {why}")).collect();
-        let more = self.slots.len() + self.refusals.len() - reasons.len();
-        if more > 0 {
-            reasons.push(format!("and {more} nodes more"));
-        }
-        if reasons.is_empty() {
-            reasons.push("no node has joined as an agent".to_owned());
-        }
-        Unplaced { reasons }
+        let reasons = named.map(|(_, name, why)| format!("{name} {why}")).collect();
+        Unplaced::among(reasons, self.slots.len() + self.refusals.len())
     }
 }

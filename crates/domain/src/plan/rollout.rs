@@ -15,6 +15,7 @@ use super::{
     drains::Moves,
     edges::{Edges, edge_nodes},
     placement::{Ask, Fleet, Placed},
+    sites::Sites,
     spread::{crowding, turn},
     survey::{Available, Group, Mode, Replica, Survey},
 };
@@ -46,7 +47,9 @@ pub fn next_wake(state: &State, env: EnvId, observed: &Observed, now: Timestamp)
 pub struct Round {
     edges: Option<Arc<Edges>>,
     /// Made when the first instance is placed.
-    fleet: Option<Fleet>,
+    pub(super) fleet: Option<Fleet>,
+    /// Made when the first instance with volumes is placed.
+    pub(super) sites: Option<Sites>,
     moves: Moves,
 }
 
@@ -63,6 +66,7 @@ impl Round {
             return pass.bounded();
         }
         pass.start_rolling();
+        pass.grow_volume();
         for (name, group) in &survey.groups {
             pass.reconcile(name, group);
         }
@@ -93,10 +97,11 @@ impl Round {
     }
 }
 
-struct Pass<'s, 'a> {
-    survey: &'s Survey<'a>,
-    steps: Vec<Step>,
-    round: &'s mut Round,
+/// The steps of one environment so far.
+pub(super) struct Pass<'s, 'a> {
+    pub(super) survey: &'s Survey<'a>,
+    pub(super) steps: Vec<Step>,
+    pub(super) round: &'s mut Round,
 }
 
 impl Pass<'_, '_> {
@@ -105,11 +110,11 @@ impl Pass<'_, '_> {
         self.steps
     }
 
-    fn push(&mut self, command: Command, cause: EventId, why: impl Into<String>) {
+    pub(super) fn push(&mut self, command: Command, cause: EventId, why: impl Into<String>) {
         self.steps.push(Step { command, cause, why: why.into() });
     }
 
-    fn drain(&mut self, replica: &Replica<'_>, why: impl Into<String>) {
+    pub(super) fn drain(&mut self, replica: &Replica<'_>, why: impl Into<String>) {
         self.push(
             Command::Instance(InstanceCommand::Drain { instance: replica.id }),
             replica.instance.changed,
@@ -124,7 +129,11 @@ impl Pass<'_, '_> {
             // An instance that was never ready was in no edge's plan.
             let unused = !instance.was_ready || survey.edges.acknowledged(instance.routed);
             let gone = unused && !survey.edges.holds(id);
-            let wait = if unused { survey.open_wait(instance) } else { limits::DRAIN_WAIT };
+            let wait = match unused {
+                true if survey.state.is_awaited(id) => DurationMs::from_ms(0),
+                true => survey.open_wait(instance),
+                false => limits::DRAIN_WAIT,
+            };
             // If all edges seem dead at once, they may still route to it from a stored plan.
             let may_force = unused || !survey.edges.is_suspicious();
             let forced = !gone && may_force && survey.now >= drain_end(survey.observed, instance.since, wait);
@@ -226,6 +235,9 @@ impl Pass<'_, '_> {
             Mode::Idle => return self.lose_left_over(group),
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
         };
+        if group.has_volumes {
+            return self.reconcile_volumes(name, group, target);
+        }
         // A process that the new release no longer has serves until the new release does.
         let is_rolling = matches!(self.survey.mode, Mode::Rolling(..)) && !self.survey.is_cut_over();
         if !group.declared && is_rolling && self.survey.strategy == Strategy::Rolling {
@@ -455,8 +467,12 @@ fn wake(survey: &Survey<'_>) -> Option<Timestamp> {
     if survey.groups.values().any(|group| survey.room(group) > 0) {
         times.extend(survey.held_until());
     }
-    if !survey.misplaced.is_empty() {
-        // Room that another environment frees, or an edge's acknowledgement, is no event of this one.
+    let lacks_site = |group: &Group<'_>| group.has_volumes && survey.room(group) > 0;
+    if !survey.misplaced.is_empty()
+        || survey.groups.values().any(lacks_site)
+        || !survey.undersized().is_empty()
+    {
+        // Room that another environment frees or a lease tells, or an edge's acknowledgement, is no event of this one.
         times.push(now.plus(limits::PLACEMENT_RETRY));
     }
     let draining = survey.groups.values().flat_map(|group| &group.draining);

@@ -10,14 +10,15 @@ use types::{EnvId, InstanceId, Name, NodeId, ZONE_LABEL};
 
 impl State {
     /// The live instances of an environment that break a hard rule of its target: their node lacks a required label, or
-    /// has a better instance of a process with `one_per_host`.
+    /// has a better instance of a process with `one_per_host`. Instances with volumes stay where these are.
     pub fn misplaced(&self, env: EnvId) -> BTreeSet<InstanceId> {
         let mut misplaced = BTreeSet::new();
         let target = self.envs.get(&env).and_then(|env| self.placed_for(env));
         let Some((target, release)) = target.zip(self.release_of(target)) else { return misplaced };
         for (name, process) in &release.manifest.processes {
             let rules = &process.placement;
-            if rules.require.is_empty() && !rules.one_per_host {
+            let stays = release.manifest.volumes_of(name).next().is_some();
+            if stays || (rules.require.is_empty() && !rules.one_per_host) {
                 continue;
             }
             let live = self.instances_of(env).filter(|(_, found)| found.is_live() && found.process == *name);

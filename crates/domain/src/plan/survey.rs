@@ -39,6 +39,8 @@ pub(super) enum Mode<'a> {
 pub(super) struct Replica<'a> {
     pub(super) id: InstanceId,
     pub(super) instance: &'a Arc<Instance>,
+    /// The replica whose volumes it has.
+    pub(super) index: Option<u32>,
     /// Ready, and every edge knows.
     pub(super) available: bool,
     /// When it will have been ready for as long as is relied on; `None` while it is not ready.
@@ -99,6 +101,8 @@ pub(super) struct Group<'a> {
     pub(super) most: u32,
     /// The target's manifest has this process.
     pub(super) declared: bool,
+    /// The target gives it volumes.
+    pub(super) has_volumes: bool,
     /// The routes through which the target's instances are reached.
     pub(super) ways: BTreeSet<RouteId>,
     /// A route leads to old ones that the target's do not answer: it moves, or goes, at cutover, and
@@ -150,8 +154,9 @@ impl Group<'_> {
 
     /// All that is wanted is available and stable, and nothing is left to be replaced before cutover.
     pub(super) fn is_rolled(&self, now: Timestamp) -> bool {
-        let relied_on =
-            self.keep.iter().filter(|replica| replica.available && replica.is_stable(now)).count() as u32;
+        let wanted =
+            self.keep.iter().filter(|replica| replica.index.is_none_or(|index| index < self.desired));
+        let relied_on = wanted.filter(|replica| replica.available && replica.is_stable(now)).count() as u32;
         (self.desired..=self.most).contains(&(self.keep.len() as u32))
             && relied_on >= self.desired
             && (self.old.is_empty() || self.held)
@@ -215,6 +220,8 @@ impl<'a> Survey<'a> {
         for (name, process) in release.iter().flat_map(|release| &release.manifest.processes) {
             let group = groups.entry(name.clone()).or_default();
             group.declared = true;
+            group.has_volumes =
+                release.is_some_and(|release| release.manifest.volumes_of(name).next().is_some());
             group.rival = release.and_then(|release| state.rival(env_id, release, name));
             group.unique = process.unique || group.rival.is_some();
             group.desired = wanted.get(name).copied().unwrap_or(process.replicas);
@@ -252,19 +259,21 @@ impl<'a> Survey<'a> {
     }
 
     fn replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
+        let (release, process) = (self.state.releases.get(&instance.release), &instance.process);
         let node = self.state.nodes.get(&instance.node);
         let stranded = node.is_some_and(|node| is_offline(self.observed, (instance.node, node), self.now));
         let available =
             instance.state == InstanceState::Ready && !stranded && self.edges.acknowledged(instance.routed);
-        let leaving = self.is_leaving(instance) || self.misplaced.contains(&id);
+        let index = release
+            .filter(|release| !release.manifest.volumes.is_empty())
+            .and_then(|_| self.state.replica_of(id));
+        let leaving = index.is_none() && (self.is_leaving(instance) || self.misplaced.contains(&id));
         let useless = self.is_useless(instance);
         let target = match self.mode {
             Mode::Idle => None,
             Mode::Steady(id) | Mode::Rolling(id, _) => Some(id),
         };
         let rolling = matches!(self.mode, Mode::Rolling(..));
-        let (releases, process) = (&self.state.releases, &instance.process);
-        let release = releases.get(&instance.release);
         let reached = || Some(ways(self.state, self.env_id, release?, process));
         let known = self.ways.entry((instance.release, process.clone()));
         let ways = known.or_insert_with(|| reached().unwrap_or_default()).clone();
@@ -278,12 +287,12 @@ impl<'a> Survey<'a> {
         let sound = instance.state == InstanceState::Ready || self.is_wanted(instance);
         let fits = sound && target.is_some_and(|id| self.state.is_as_of(instance, id));
         let group = self.groups.entry(instance.process.clone()).or_default();
-        let recreate = recreate || group.unique;
+        let recreate = recreate || group.unique || group.has_volumes || (index.is_some() && target.is_some());
         // An instance of a failed deploy that serves is kept until the next deploy.
         let serves_on =
             !rolling && !recreate && instance.state == InstanceState::Ready && group.ways.is_subset(&ways);
         let is_held = rolling && group.declared && !ways.is_subset(&group.ways);
-        let replica = Replica { id, instance, available, stable, ways };
+        let replica = Replica { id, instance, index, available, stable, ways };
         let place = match instance.state {
             InstanceState::Stopped => return,
             InstanceState::Failed => &mut group.failed,
@@ -366,6 +375,9 @@ impl<'a> Survey<'a> {
     /// How many may be placed now: the missing ones, with a surge of at most one. If old ones must stay until cutover,
     /// all are placed at once. With `recreate` the old ones must be gone first.
     pub(super) fn room(&self, group: &Group<'_>) -> u32 {
+        if group.has_volumes {
+            return self.vacancies(group).len() as u32;
+        }
         if group.rival.is_some() {
             return 0;
         }
@@ -400,7 +412,9 @@ impl<'a> Survey<'a> {
     fn is_clear(&self, group: &Group<'_>) -> bool {
         let moves = matches!(self.mode, Mode::Rolling(..)) || self.env.is_unsettled();
         let lingers = |group: &Group<'_>| group.lingering > 0 || !group.old.is_empty();
-        !(lingers(group) || moves && self.groups.values().any(lingers))
+        // After a failure a hand-over may wait for long, such as for a lost node.
+        let counts = |group: &&Group<'_>| !group.has_volumes || matches!(self.mode, Mode::Rolling(..));
+        !(lingers(group) || moves && self.groups.values().filter(counts).any(lingers))
     }
 
     /// Everything that a deploy waits for before its cutover is there.
@@ -414,10 +428,19 @@ impl<'a> Survey<'a> {
         let kept: BTreeSet<InstanceId> =
             self.groups.values().flat_map(|group| &group.keep).map(|replica| replica.id).collect();
         let mut fleet = Fleet::new(self.state, self.observed, self.now);
-        let going = self.state.instances_of(self.env_id).filter(|(id, _)| !kept.contains(id));
+        // Processes with volumes take over their own memory.
+        let is_plain = |process: &Name| self.groups.get(process).is_none_or(|group| !group.has_volumes);
+        let going = self
+            .state
+            .instances_of(self.env_id)
+            .filter(|(id, it)| !kept.contains(id) && is_plain(&it.process));
         going.filter(|(_, found)| found.holds_memory()).for_each(|(_, found)| fleet.give_back(found));
         let missing = |group: &Group<'_>| group.desired.saturating_sub(group.keep.len() as u32);
-        let mut asks = self.groups.iter().filter_map(|(name, group)| ask(self, name, missing(group)));
+        let mut asks = self
+            .groups
+            .iter()
+            .filter(|(name, _)| is_plain(name))
+            .filter_map(|(name, group)| ask(self, name, missing(group)));
         asks.find_map(|ask| fleet.place(self.state, &ask).unplaced)
     }
 

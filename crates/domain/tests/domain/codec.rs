@@ -1,5 +1,8 @@
 //! The stored form: every variant survives it, and what an earlier release wrote is still read.
 
+mod places;
+
+use self::places::place;
 use crate::{
     channels, format_2,
     world::{image, manifest, name},
@@ -489,6 +492,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::certificates::events());
     events.extend(crate::http_routes::events());
     events.extend(crate::network::events_of_hosts());
+    events.extend(crate::volumes::stored::events());
     events
 }
 
@@ -510,76 +514,7 @@ pub fn envelopes() -> Vec<Envelope> {
         .collect()
 }
 
-/// The place of every variant. A new one does not compile until it has a line here, and then the
-/// tests below fail until it is among [`every_event`].
-const fn place(event: &Event) -> usize {
-    match event {
-        Event::ClusterCreated { .. } => 0,
-        Event::OrgCreated { .. } => 1,
-        Event::AppCreated { .. } => 2,
-        Event::EnvironmentCreated { .. } => 3,
-        Event::ReleaseCreated { .. } => 4,
-        Event::ReleaseAvailable { .. } => 5,
-        Event::ReleasePromoted { .. } => 6,
-        Event::ReleaseSuperseded { .. } => 7,
-        Event::ReleaseRolledBack { .. } => 8,
-        Event::DeployStarted { .. } => 9,
-        Event::DeployRolling { .. } => 10,
-        Event::DeployCutOver { .. } => 11,
-        Event::DeploySucceeded { .. } => 12,
-        Event::DeployFailed { .. } => 13,
-        Event::ScaleSet { .. } => 14,
-        Event::InstanceAllocated { .. } => 15,
-        Event::InstanceChanged { .. } => 16,
-        Event::InstanceDraining { .. } => 17,
-        Event::InstanceReleased { .. } => 18,
-        Event::InstanceLost { .. } => 19,
-        Event::RouteRequested { .. } => 20,
-        Event::RouteValidated { .. } => 21,
-        Event::RouteActivated { .. } => 22,
-        Event::RouteUpdating { .. } => 23,
-        Event::RouteRemoved { .. } => 24,
-        Event::NodeEnrolled { .. } => 25,
-        Event::NodeActivated { .. } => 26,
-        Event::NodeDraining { .. } => 27,
-        Event::NodeHealthChanged { .. } => 28,
-        Event::TokenCreated { .. } => 29,
-        Event::TokenRevoked { .. } => 30,
-        Event::RequestDecided { .. } => 31,
-        Event::HorizonMoved { .. } => 32,
-        Event::MemberAdmitted { .. } => 33,
-        Event::MemberRemoved { .. } => 34,
-        Event::ActConfirmed { .. } => 35,
-        Event::BackupNoted { .. } => 36,
-        Event::ClusterAdopted { .. } => 37,
-        Event::PersonAdded { .. } => 38,
-        Event::PersonRoleChanged { .. } => 39,
-        Event::PersonPasswordChanged { .. } => 40,
-        Event::PersonRemoved { .. } => 41,
-        Event::TokenIssued { .. } => 42,
-        Event::EnvironmentDeleted { .. } => 43,
-        Event::AppDeleted { .. } => 44,
-        Event::NodeDisabled { .. } => 45,
-        Event::NodeRemoved { .. } => 46,
-        Event::Config(_) => 47,
-        Event::PersonLinked { .. } => 48,
-        Event::PersonUnlinked { .. } => 49,
-        Event::Webhook(_) => 50,
-        Event::Secrets(_) => 51,
-        Event::ClockCorrected { .. } => 52,
-        Event::FormatRaised { .. } => 53,
-        Event::ReleaseDeclared { .. } => 54,
-        Event::Registry(_) => 55,
-        Event::RouteConfigured { .. } => 56,
-        Event::Certificate(_) => 57,
-        Event::NodeConfigured { .. } => 58,
-        Event::Overlay(_) => 59,
-        Event::PrefixesAssigned { .. } => 60,
-        Event::Scheduler(_) => 61,
-    }
-}
-
-const VARIANTS: usize = 62;
+const VARIANTS: usize = 63;
 /// How many of them there were when format 1 began.
 const BEGAN_WITH: usize = 33;
 
@@ -614,6 +549,8 @@ fn kinds_tell_variants_apart() {
             + 5
             + 1
             + (crate::loss::events().len() - 1)
+            // Alerts of volumes have the two kinds that all alerts have.
+            + (crate::volumes::stored::events().len() - 3)
     );
     assert!(Config::KINDS.iter().all(|kind| kinds.contains(kind)));
 }

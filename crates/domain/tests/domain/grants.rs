@@ -60,3 +60,16 @@ fn whom_a_release_lets_in_holds_though_its_instances_stay() {
     }
     assert_eq!(instances(&world), running);
 }
+
+#[test]
+fn the_grants_of_a_deleted_environment_end_with_a_new_plan() {
+    let mut world = World::new();
+    let node = world.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
+    world.apply(manifest("shop", "1", &[("web", 1, 64)], None)).expect("applied");
+    world.apply(database("1", &["shop/prod"])).expect("applied");
+    let (before, allowed) = handle(&mut world);
+    world.delete_env(world.env("db", "prod")).expect("deleted");
+    let plan = node_plans::node_plan(&world.state, "test", node).expect("a plan");
+    assert_eq!((allowed.len(), plan.allowed.len()), (1, 0));
+    assert!(plan.generation > before, "agents take newer plans only");
+}

@@ -27,5 +27,7 @@ mod requests;
 mod secrets;
 mod transcripts;
 mod views;
+mod volume_deploys;
+mod volumes;
 mod webhooks;
 mod world;

@@ -38,6 +38,8 @@ pub struct Machine {
 enum Life {
     Fresh,
     Preparing,
+    /// Prepared, and not yet the writer of its volumes.
+    Queued,
     Booting,
     Ready,
     Failed,
@@ -208,11 +210,19 @@ impl World {
                 let restarts = self.state.instances[instance].restarts;
                 let machine = self.machines.get_mut(&id).expect("listed");
                 let (sequence, life) = machine.reports.entry(*instance).or_insert((0, Life::Fresh));
-                let Some((change, next)) =
-                    next(*life, wanted.desired, restarts, || fate(&self.state, *instance))
-                else {
-                    continue;
+                let waits = wanted.desired == Desired::Running
+                    && wanted
+                        .spec
+                        .volumes
+                        .iter()
+                        .any(|it| plan.volumes[&it.volume].writer != Some(*instance));
+                let queued = Change::Waiting { reason: Reason::VolumeInUse, detail: String::new() };
+                let step = match *life {
+                    Life::Preparing if waits => Some((queued, Life::Queued)),
+                    Life::Queued if waits => None,
+                    life => next(life, wanted.desired, restarts, || fate(&self.state, *instance)),
                 };
+                let Some((change, next)) = step else { continue };
                 *sequence += 1;
                 *life = next;
                 let (sequence, at) = (*sequence, self.now);
@@ -386,12 +396,16 @@ impl World {
     fn check(&self, before: &State, envelope: &Envelope) {
         for (id, node) in &self.state.nodes {
             let held = self.state.instances_on(*id).filter(|(_, instance)| instance.holds_memory());
-            let sum: u64 = held.map(|(_, instance)| instance.memory.bytes()).sum();
+            let sum: u64 = held.map(|(id, _)| self.state.memory_of(id).bytes()).sum();
             assert_eq!(sum, node.used.bytes(), "what {} holds is what was placed", node.name);
             assert!(sum <= node.capacity.memory.bytes(), "memory_is_never_oversubscribed on {}", node.name);
         }
         match envelope.event {
-            Event::InstanceDraining { instance } => {
+            // An instance with volumes stops before its successor starts.
+            Event::InstanceDraining { instance }
+                if before.replica_of(instance).is_none()
+                    && !before.predecessors.values().any(|it| it.awaited.contains(&instance)) =>
+            {
                 self.check_stays_up(before, instance);
                 self.check_is_proven(before, instance);
             }
@@ -466,7 +480,9 @@ impl World {
     fn check_is_unique(&self, before: &State, id: InstanceId) {
         let new = &self.state.instances[&id];
         for (other, found) in before.instances_of(new.env).filter(|(_, found)| found.process == new.process) {
-            let is_gone = !found.holds_memory() || before.scheduler.is_lost(found.node);
+            let is_off = before.scheduler.is_lost(found.node) || before.is_fenced_off(other);
+            let is_awaited = before.predecessors.get(&id).is_some_and(|it| it.awaited.contains(&other));
+            let is_gone = !found.holds_memory() || is_off || is_awaited;
             assert!(is_gone || !(before.is_unique(found) || before.is_unique(new)), "{other} beside {id}");
         }
     }
@@ -480,7 +496,9 @@ impl World {
         for (other, found) in before.instances_of(instance.env) {
             let may_run = found.holds_memory() && before.nodes[&found.node].health == NodeHealth::Reachable;
             let stays = found.is_live() && before.is_as_of(found, instance.deploy);
-            let is_other = found.process == instance.process && may_run && !stays;
+            // Instances with volumes follow one another by hand-overs.
+            let is_other =
+                found.process == instance.process && may_run && !stays && self.state.replica_of(id).is_none();
             assert!(!is_other, "{other} still runs, {:?}, beside {id}", found.state);
         }
     }
@@ -538,7 +556,7 @@ fn next(
         (Life::Stopped, _) => Some((Change::Collected, Life::Stopped)),
         (_, Desired::Stopped) => Some((Change::Stopped, Life::Stopped)),
         (Life::Fresh, _) => Some((Change::Preparing, Life::Preparing)),
-        (Life::Preparing, _) => Some((Change::Booting, Life::Booting)),
+        (Life::Preparing | Life::Queued, _) => Some((Change::Booting, Life::Booting)),
         (Life::Booting, _) => Some(match fate() {
             Change::Crashed { reason, detail, .. } => {
                 (Change::Crashed { reason, detail, restarts: restarts + 1 }, Life::Booting)

@@ -1,0 +1,342 @@
+//! Instances with volumes: where they go, whom they wait for, and the hand-over.
+//!
+//! ```text
+//!   placed beside its predecessors ─▶ prepared (`VolumeInUse`) ─▶ they are released ─▶ it is the writer ─▶ it starts
+//! ```
+//! An instance never runs beside a predecessor. If the two share a volume, the agent sees to that; otherwise the plan
+//! names no writer until the predecessor has stopped. So the node is charged only for the larger of the two.
+
+use crate::{
+    command::Context,
+    decide::{Decision, conflict, done, missing},
+    event::{Envelope, Event},
+    nodes::NodeHealth,
+    rejection::Rejection,
+    state::{Instance, InstanceState, NodeState, Release, State},
+    volumes::{self, VolumeEvent, VolumeRefusal},
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, sync::Arc};
+use types::{
+    ByteSize, DeployId, EnvId, InstanceId, Name, NodeId, VolumeId, limits, manifest::Manifest, plan::Reason,
+    volume::Condition,
+};
+
+/// The instances that have to stop before one with volumes starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessors {
+    /// Those that have not stopped yet.
+    pub awaited: Vec<InstanceId>,
+    /// The one of them whose memory it takes over.
+    pub memory_of: Option<InstanceId>,
+}
+
+/// One replica of a process with volumes, as a release declares it.
+#[derive(Clone, Copy)]
+pub(crate) struct Seat<'a> {
+    pub(crate) env: EnvId,
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) process: &'a Name,
+    pub(crate) replica: u32,
+}
+
+/// The volumes of a [`Seat`].
+pub(crate) struct Home {
+    /// The node of those that exist.
+    pub(crate) node: Option<NodeId>,
+    /// The sum of the sizes of the others.
+    pub(crate) missing: ByteSize,
+}
+
+impl Seat<'_> {
+    /// Those of its volumes that exist.
+    pub(crate) fn volumes(self, state: &State) -> Vec<(VolumeId, &Arc<volumes::Volume>)> {
+        let declared = self.manifest.volumes_of(self.process);
+        declared.filter_map(|it| state.volumes.named(self.env, &it.name, self.replica)).collect()
+    }
+
+    /// Where it has to run. Rejects volumes that are on different nodes.
+    pub(crate) fn home(self, state: &State) -> Result<Home, Rejection> {
+        let existing = self.volumes(state);
+        let first = existing.first().map(|(_, volume)| *volume);
+        if let Some(first) = first
+            && let Some((_, other)) = existing.iter().find(|(_, other)| other.node != first.node)
+        {
+            let (here, there) = (state.node_name(first.node), state.node_name(other.node));
+            let (one, volume) = (first.short_name(), other.short_name());
+            let is = format!("is on {there}, and {} also mounts {one}, which is on {here}", self.process);
+            let instead = format!(
+                "bring them to one node: holdfast volumes restore {volume} --to {here}, or restore {one} --to {there}"
+            );
+            return Err(VolumeRefusal::Busy { volume, is, instead }.into());
+        }
+        let declared = self.manifest.volumes_of(self.process);
+        let absent = declared.filter(|it| existing.iter().all(|(_, volume)| volume.name != it.name));
+        let missing = ByteSize::from_bytes(absent.map(|it| it.size.bytes()).sum());
+        Ok(Home { node: first.map(|volume| volume.node), missing })
+    }
+
+    /// The instances that have one of its volumes or one that a restore replaced, are of the same replica, or must not
+    /// run beside it because of `unique`. Rejects one that may run on an offline node.
+    pub(crate) fn rivals(self, state: &State) -> Result<Vec<InstanceId>, Rejection> {
+        let is_unique = self.manifest.processes[self.process].unique;
+        let is_own = |volume: &volumes::Volume| {
+            volume.replica == self.replica
+                && self.manifest.volumes_of(self.process).any(|it| it.name == volume.name)
+        };
+        let mut rivals = Vec::new();
+        for (id, other) in state.instances_of(self.env) {
+            let is_rival = state.volumes.of_instance(id).any(|(_, volume)| is_own(volume))
+                || (other.process == *self.process
+                    && (is_unique || state.is_unique(other) || state.replica_of(id) == Some(self.replica)));
+            if !is_rival || !state.may_run(other) || state.is_fenced_off(id) {
+                continue;
+            }
+            if !state.is_reachable(other.node) {
+                let node = state.node_name(other.node);
+                let cannot = "be replaced; if the host is off, confirm that with holdfast nodes confirm-lost";
+                return Err(conflict(
+                    format!("instance {id}"),
+                    format!("on the offline node {node}"),
+                    cannot,
+                ));
+            }
+            rivals.push(id);
+        }
+        Ok(rivals)
+    }
+
+    /// The predecessors of an instance on this node: the rivals, or else an instance from before the process had
+    /// volumes.
+    pub(crate) fn predecessors(self, state: &State, rivals: &[InstanceId], node: NodeId) -> Predecessors {
+        let mut awaited = rivals.to_vec();
+        if !rivals.iter().any(|id| state.instances[id].is_live()) {
+            let bare = state.instances_of(self.env).filter(|(id, other)| {
+                other.process == *self.process
+                    && other.is_live()
+                    && state.replica_of(*id).is_none()
+                    && state.is_reachable(other.node)
+                    && !state.is_awaited(*id)
+            });
+            let best =
+                bare.min_by_key(|(_, other)| (other.node != node, other.state == InstanceState::Ready));
+            awaited.extend(best.map(|(id, _)| id));
+        }
+        let is_free = |id: &&InstanceId| state.instances[*id].node == node && state.sharer(**id).is_none();
+        let memory_of = awaited.iter().filter(is_free).max_by_key(|id| state.instances[*id].memory).copied();
+        Predecessors { awaited, memory_of }
+    }
+
+    /// What an instance adds to the memory that its node is charged for.
+    pub(crate) fn charge(self, state: &State, predecessors: &Predecessors) -> ByteSize {
+        let credit = predecessors.memory_of.map_or(0, |id| state.instances[&id].memory.bytes());
+        ByteSize::from_bytes(self.manifest.processes[self.process].memory.bytes().saturating_sub(credit))
+    }
+}
+
+impl State {
+    /// The replica whose volumes an instance has; none for an instance without volumes.
+    pub fn replica_of(&self, instance: InstanceId) -> Option<u32> {
+        self.volumes.of_instance(instance).next().map(|(_, volume)| volume.replica)
+    }
+
+    /// What an instance's node is charged for it: its limit, less what it takes over from a predecessor.
+    pub fn memory_of(&self, id: InstanceId) -> ByteSize {
+        let limit =
+            |id| self.instances.get(&id).filter(|it| it.holds_memory()).map_or(0, |it| it.memory.bytes());
+        let credit = self.predecessors.get(&id).and_then(|it| it.memory_of).map_or(0, limit);
+        ByteSize::from_bytes(limit(id).saturating_sub(credit))
+    }
+
+    /// What its node gets back when an instance stops.
+    pub(super) fn freed_by(&self, id: InstanceId, instance: &Instance) -> ByteSize {
+        let kept = self.sharer(id).and_then(|other| self.instances.get(&other));
+        ByteSize::from_bytes(instance.memory.bytes().saturating_sub(kept.map_or(0, |it| it.memory.bytes())))
+    }
+
+    /// The instance with which this one shares its memory, as predecessor or as successor.
+    fn sharer(&self, id: InstanceId) -> Option<InstanceId> {
+        let successor = || self.successors(id).find(|(_, it)| it.memory_of == Some(id)).map(|(id, _)| id);
+        self.predecessors.get(&id).and_then(|it| it.memory_of).or_else(successor)
+    }
+
+    fn successors(&self, id: InstanceId) -> impl Iterator<Item = (InstanceId, &Predecessors)> {
+        self.predecessors.iter().filter(move |(_, it)| it.awaited.contains(&id)).map(|(id, it)| (*id, it))
+    }
+
+    /// Whether a live instance waits for this one.
+    pub(crate) fn is_awaited(&self, id: InstanceId) -> bool {
+        self.successors(id).any(|(other, _)| self.instances.get(&other).is_some_and(|it| it.is_live()))
+    }
+
+    /// The predecessors of an instance that have not stopped.
+    pub(crate) fn awaited(&self, id: InstanceId) -> impl Iterator<Item = (InstanceId, &Arc<Instance>)> {
+        let ids = self.predecessors.get(&id).into_iter().flat_map(|it| &it.awaited);
+        ids.filter_map(|id| Some((*id, self.instances.get(id)?)))
+    }
+
+    /// Whether a predecessor of an instance is live, so that it needs a hand-over.
+    pub(crate) fn is_queued(&self, id: InstanceId) -> bool {
+        self.awaited(id).any(|(_, other)| other.is_live())
+    }
+
+    /// Whether a plan may name an instance as a writer.
+    pub(crate) fn may_start(&self, id: InstanceId) -> bool {
+        self.awaited(id).all(|(other, found)| {
+            let shares = self.volumes.of_instance(id).any(|(_, volume)| volume.instances.contains(&other));
+            shares && (found.released || found.state == InstanceState::Failed)
+        })
+    }
+
+    /// Whether an instance has a volume that the target mounts in its process. Only a hand-over replaces it.
+    pub(crate) fn is_pinned(&self, id: InstanceId, instance: &Instance) -> bool {
+        let (Some(replica), Some(env)) = (self.replica_of(id), self.envs.get(&instance.env)) else {
+            return false;
+        };
+        let Some(Release { manifest, .. }) = self.release_of(self.placed_for(env)).map(Arc::as_ref) else {
+            return false;
+        };
+        let seat = Seat { env: instance.env, manifest, process: &instance.process, replica };
+        seat.volumes(self).iter().any(|(_, volume)| volume.instances.contains(&id))
+            && self.wanted(env).get(&instance.process).is_some_and(|wanted| replica < *wanted)
+    }
+
+    /// Notes that an instance has stopped or is forgotten: it waits for none, and none waits for it.
+    pub(super) fn end_waits(&mut self, envelope: &Envelope, id: InstanceId) {
+        self.predecessors.remove(&id);
+        for successor in self.successors(id).map(|(id, _)| id).collect::<Vec<_>>() {
+            let Some(mut left) = self.predecessors.remove(&successor) else { continue };
+            left.awaited.retain(|other| *other != id);
+            left.memory_of.take_if(|other| *other == id);
+            if !left.awaited.is_empty() {
+                self.predecessors.insert(successor, left);
+            }
+            self.follow_instance(envelope, successor);
+        }
+    }
+
+    /// Lets the successors of an instance become writers, if it no longer keeps them from that.
+    pub(super) fn follow_successors(&mut self, envelope: &Envelope, id: InstanceId) {
+        for successor in self.successors(id).map(|(id, _)| id).collect::<Vec<_>>() {
+            self.follow_instance(envelope, successor);
+        }
+    }
+
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.health == NodeHealth::Reachable)
+    }
+
+    /// The name of a node, or its id if it was removed.
+    pub(crate) fn node_name(&self, id: NodeId) -> String {
+        self.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.name.to_string())
+    }
+}
+
+/// Rejects a node for an instance. Volumes that exist outweigh placement rules and a drain: it can run nowhere else.
+pub(crate) fn check_node(state: &State, seat: Seat<'_>, home: &Home, id: NodeId) -> Result<(), Rejection> {
+    let node = state.nodes.get(&id).ok_or_else(|| missing(format!("node {id}")))?;
+    let is = match (home.node, node.state) {
+        (Some(home), _) if home != id => "not the node of its volumes",
+        _ if node.health == NodeHealth::Offline => "offline",
+        (_, NodeState::Disabled) => "disabled",
+        (Some(_), NodeState::Draining) if home.missing.bytes() == 0 => return Ok(()),
+        _ if !node.takes_instances() => "not active",
+        (None, _) if !seat.manifest.processes[seat.process].placement.allows(&node.labels) => {
+            "without a required label"
+        }
+        _ => return Ok(()),
+    };
+    Err(conflict(format!("node {}", node.name), is, "take this instance"))
+}
+
+/// Places the instance of one replica, and creates the volumes that it lacks.
+pub(super) fn allocate(
+    state: &State,
+    (seat, deploy): (Seat<'_>, DeployId),
+    (instance, node): (InstanceId, NodeId),
+    context: &Context,
+) -> Result<Vec<Event>, Rejection> {
+    let Seat { env, manifest, process, replica } = seat;
+    check_node(state, seat, &seat.home(state)?, node)?;
+    let rivals = seat.rivals(state)?;
+    let is_twin = |id: &&InstanceId| {
+        let other = &state.instances[*id];
+        other.is_live() && other.deploy == deploy && state.replica_of(**id) == Some(replica)
+    };
+    if let Some(twin) = rivals.iter().find(is_twin) {
+        return Err(conflict(
+            format!("replica {replica} of {process}"),
+            format!("placed as {twin}"),
+            "be placed again",
+        ));
+    }
+    let predecessors = seat.predecessors(state, &rivals, node);
+    let (free, wanted) = (state.nodes[&node].free(), seat.charge(state, &predecessors));
+    if free < wanted {
+        return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
+    }
+    let (mut events, mut last) = (Vec::new(), None);
+    for (declared, nth) in manifest.volumes_of(process).zip(1..) {
+        let volume = match state.volumes.named(env, &declared.name, replica) {
+            Some((volume, _)) => volume,
+            None => {
+                let (name, size) = (declared.name.clone(), declared.size);
+                volumes::decide::may_create(state, env, size)?;
+                let volume = VolumeId::from_parts(context.now, context.dice(nth));
+                events.push(VolumeEvent::Created { volume, env, name, replica, node, size });
+                volume
+            }
+        };
+        events.push(VolumeEvent::Attached { volume, instance });
+        last = Some(volume);
+    }
+    let queued = last.filter(|_| !predecessors.awaited.is_empty());
+    events.extend(queued.map(|volume| VolumeEvent::Queued { volume, instance, predecessors }));
+    Ok(events.into_iter().map(Event::Volume).collect())
+}
+
+/// Why the predecessors of an instance may not be stopped for it now; none if they may.
+pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Option<String> {
+    let env = state.envs.get(&instance.env)?;
+    if !instance.is_live() || !state.placed_for(env).is_some_and(|target| state.is_as_of(instance, target)) {
+        return Some("it is no longer wanted".to_owned());
+    }
+    if let Some((_, volume)) =
+        state.volumes.of_instance(id).find(|(_, it)| it.report.condition != Condition::Ready)
+    {
+        return Some(format!("volume {} is not ready", volume.short_name()));
+    }
+    if !matches!(instance.reason, Some((Reason::VolumeInUse, _))) {
+        return Some("it is not prepared".to_owned());
+    }
+    let is_ready = |found: &Instance| found.state == InstanceState::Ready;
+    state.awaited(id).find(|(_, other)| is_ready(other))?;
+    let own =
+        state.instances_of(instance.env).filter(|(_, it)| it.process == instance.process && it.is_live());
+    let serving = own.filter(|(other, it)| {
+        state.is_reachable(it.node) && (is_ready(it) || state.awaited(*other).any(|(_, it)| is_ready(it)))
+    });
+    let served: BTreeSet<u32> = serving.filter_map(|(other, _)| state.replica_of(other)).collect();
+    let wanted = state.wanted(env).get(&instance.process).copied().unwrap_or(0);
+    let down = (0..wanted).find(|replica| !served.contains(replica))?;
+    Some(format!("replica {down} is not ready, and one replica stops at a time"))
+}
+
+/// Stops the predecessors of a prepared instance, without waiting for their connections.
+pub(super) fn hand_over(state: &State, id: InstanceId) -> Result<Decision, Rejection> {
+    let instance = state.instances.get(&id).ok_or_else(|| missing(format!("instance {id}")))?;
+    if let Some(why) = obstacle(state, id, instance) {
+        return Err(conflict(format!("instance {id}"), format!("waiting ({why})"), "take over"));
+    }
+    let mut events = Vec::new();
+    // What is more than one command may cause follows in the next.
+    for (instance, _) in
+        state.awaited(id).filter(|(_, other)| other.is_live()).take(limits::COMMAND_EVENTS / 2)
+    {
+        events.extend([
+            Event::InstanceDraining { instance },
+            Event::InstanceReleased { instance, forced: true },
+        ]);
+    }
+    Ok(done(events, "handed over"))
+}

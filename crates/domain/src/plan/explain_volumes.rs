@@ -1,0 +1,148 @@
+//! Explains the waits of processes with volumes, and what is wrong with a volume, each with the way on.
+
+use super::{
+    Difference, Severity,
+    placement::Fleet,
+    rollout::short,
+    sites::Sites,
+    survey::{Group, Survey},
+};
+use crate::{
+    state::{Deploy, State},
+    volumes::{Rooms, Volume},
+};
+use types::{ByteSize, DurationMs, Name, NodeId, VolumeId, limits, volume::Condition};
+
+/// How far a node's clock may be behind for its snapshot to count as one of a deploy.
+const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
+
+/// Why the first replica that is not placed is not.
+pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
+    if survey.awaits_others() {
+        return Some("old instances of other processes stop first (recreate)".to_owned());
+    }
+    let mut fleet = Fleet::new(survey.state, survey.observed, survey.now);
+    let (mut sites, mut chosen) = (Sites::new(survey.observed), Vec::new());
+    for replica in survey.vacancies(group).into_iter().take(limits::PLAN_STEPS) {
+        match sites.take(survey, &mut fleet, survey.seat(name, replica)?, &chosen) {
+            Ok(node) => chosen.push((replica, node)),
+            Err(why) => return Some(format!("replica {replica}: {why}")),
+        }
+    }
+    None
+}
+
+/// What the next hand-over waits for.
+pub(super) fn hand_over_text(survey: &Survey<'_>, group: &Group<'_>) -> Option<String> {
+    let next = group.keep.iter().find(|it| survey.state.awaited(it.id).next().is_some())?;
+    let (old, found) = survey.state.awaited(next.id).max_by_key(|(_, it)| it.is_live())?;
+    let (new, old) = (short(next.id), short(old));
+    Some(match survey.hand_over_wait(group, next).filter(|_| found.is_live()) {
+        Some(why) => format!("{old} runs on until {new} can take over: {why}"),
+        None => format!("{new} starts when {old} has stopped"),
+    })
+}
+
+/// Why instances of a process stay on a draining node.
+pub(super) fn staying_text(survey: &Survey<'_>, group: &Group<'_>, node: NodeId) -> Option<String> {
+    let mut here = group.keep.iter().chain(&group.old).filter(|it| it.instance.node == node);
+    let stays = here.find(|it| survey.state.is_pinned(it.id, it.instance))?;
+    let name = survey.state.volumes.of_instance(stays.id).next()?.1.short_name();
+    Some(format!(
+        "it stays, because volume {name} is on this node; to move it, scale it to 0, run holdfast volumes backup \
+         {name}, then holdfast volumes restore {name} --backup latest --to NODE"
+    ))
+}
+
+/// The snapshots from before a deploy's release got its volumes.
+pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
+    let number = state.releases.get(&deploy.release)?.number;
+    let own = state.volumes.of_env(deploy.env).filter(|(_, volume)| volume.is_current());
+    let commands = own.filter_map(|(_, volume)| {
+        let taken = volume.report.snapshots.iter().filter(|it| it.at.plus(CLOCK_SKEW) >= deploy.started);
+        let snapshot = taken.rev().find(|it| it.before_release == Some(number))?;
+        Some(format!("holdfast volumes restore {} --snapshot {}", volume.short_name(), snapshot.number))
+    });
+    let commands: Vec<String> = commands.take(limits::ALERT_NAMED).collect();
+    (!commands.is_empty())
+        .then(|| format!("to undo what release {number} wrote: {}", commands.join(", and ")))
+}
+
+/// The volumes of wanted replicas that cannot be used, or do not have their size.
+pub(super) fn volume_lines(survey: &Survey<'_>) -> Vec<Difference> {
+    let mut lines = Vec::new();
+    for declared in survey.release.iter().flat_map(|release| &release.manifest.volumes) {
+        for replica in 0..survey.groups.get(&declared.process).map_or(0, |group| group.desired) {
+            let Some((id, volume)) = survey.state.volumes.named(survey.env_id, &declared.name, replica)
+            else {
+                continue;
+            };
+            let size = declared.size.max(volume.size);
+            let trouble = unusable(survey.state, (id, volume), &declared.process);
+            let trouble = trouble.map(|(actual, why)| ("ready".to_owned(), actual.to_owned(), why));
+            let small =
+                || Some((size.to_string(), volume.report.size.to_string(), small(survey, volume, size)?));
+            lines.extend(trouble.or_else(small).map(|(desired, actual, why)| Difference {
+                severity: Severity::Problem,
+                subject: format!("volume {}", volume.short_name()),
+                desired,
+                actual,
+                why,
+                since: survey.env.changed,
+            }));
+        }
+    }
+    lines
+}
+
+fn unusable(
+    state: &State,
+    (id, volume): (VolumeId, &Volume),
+    process: &Name,
+) -> Option<(&'static str, String)> {
+    let (name, node) = (volume.short_name(), state.node_name(volume.node));
+    let restore = |to: &str| match (
+        state.volumes.replacement(id),
+        volume.last_proven(),
+        volume.report.backups.last(),
+    ) {
+        (Some((_, new)), ..) => match &new.report.condition {
+            Condition::Failed(why) => format!("its restore on {} failed: {why}", state.node_name(new.node)),
+            _ => format!("it is being restored on {}", state.node_name(new.node)),
+        },
+        (None, Some(backup), _) => {
+            let (at, id) = (backup.at, backup.id.get(..8).unwrap_or(&backup.id));
+            format!("its last proven backup is of {at}: holdfast volumes restore {name} --backup {id}{to}")
+        }
+        (None, None, Some(backup)) => {
+            let (at, id) = (backup.at, backup.id.get(..8).unwrap_or(&backup.id));
+            format!(
+                "its last backup is of {at}, and is not proven: holdfast volumes restore {name} --backup {id}{to}"
+            )
+        }
+        (None, None, None) => format!("it has no backup (holdfast volumes show {name})"),
+    };
+    Some(match &volume.report.condition {
+        _ if !state.is_reachable(volume.node) => (
+            if state.scheduler.is_lost(volume.node) { "on a lost node" } else { "on an offline node" },
+            format!(
+                "{process} is not started elsewhere, and goes on when {node} returns; if that host is gone, {}",
+                restore(" --to NODE")
+            ),
+        ),
+        Condition::Damaged(why) => ("damaged", format!("{why}; it is kept as it is; {}", restore(""))),
+        Condition::Failed(why) => ("not created", format!("{why}; the agent of {node} tries again")),
+        Condition::Creating => ("being created", format!("{process} starts when it is ready on {node}")),
+        Condition::Deleted => ("gone", format!("nothing of it is left on {node}; {}", restore(""))),
+        Condition::Ready => return None,
+    })
+}
+
+/// Why a volume has not grown to this size.
+fn small(survey: &Survey<'_>, volume: &Volume, size: ByteSize) -> Option<String> {
+    if size == volume.size {
+        return volume.report.grow_error.clone();
+    }
+    let more = ByteSize::from_bytes(size.bytes() - volume.size.bytes());
+    Some(Rooms::of(survey.observed).fits(survey.state, volume.node, more).err()?.to_string())
+}

@@ -1,0 +1,178 @@
+//! The rollout of a process with volumes. Each replica has its own volumes, and its instances follow one another by
+//! hand-overs ([`crate::instances::handover`]), one replica at a time, whatever `strategy` and `unique` say.
+
+use super::{
+    placement::Fleet,
+    rollout::{Pass, short},
+    sites::Sites,
+    survey::{Group, Mode, Replica, Survey},
+};
+use crate::{
+    InstanceCommand,
+    command::Command,
+    instances::handover::{Seat, obstacle},
+    volumes::{Rooms, Volume, VolumeCommand},
+};
+use std::collections::BTreeSet;
+use types::{ByteSize, DeployId, Name, VolumeId, limits, manifest::Strategy, volume::Condition};
+
+impl<'a> Survey<'a> {
+    /// A replica as the target declares it.
+    pub(super) fn seat<'s>(&'s self, process: &'s Name, replica: u32) -> Option<Seat<'s>> {
+        Some(Seat { env: self.env_id, manifest: &self.release?.manifest, process, replica })
+    }
+
+    /// The wanted replicas that have no instance of the target. One on an offline node keeps its place.
+    pub(super) fn vacancies(&self, group: &Group<'_>) -> Vec<u32> {
+        let stranded = group.stranded.iter().filter(|it| self.state.is_pinned(it.id, it.instance));
+        let taken: BTreeSet<u32> = group.keep.iter().chain(stranded).filter_map(|it| it.index).collect();
+        (0..group.desired).filter(|replica| !taken.contains(replica)).collect()
+    }
+
+    /// Whether instances with volumes wait, because with `recreate` the old ones of other processes stop first.
+    pub(super) fn awaits_others(&self) -> bool {
+        let lingers =
+            |group: &Group<'_>| !group.has_volumes && (group.lingering > 0 || !group.old.is_empty());
+        self.strategy == Strategy::Recreate
+            && matches!(self.mode, Mode::Rolling(..))
+            && self.groups.values().any(lingers)
+    }
+
+    /// Why an instance that waits for a hand-over does not get it now; none if it does.
+    pub(super) fn hand_over_wait(&self, group: &Group<'_>, next: &Replica<'_>) -> Option<String> {
+        if let Some(why) = obstacle(self.state, next.id, next.instance) {
+            return Some(why);
+        }
+        if self.awaits_others() {
+            return Some("old instances of other processes stop first (recreate)".to_owned());
+        }
+        let mut started = group.keep.iter().filter(|it| !self.state.is_queued(it.id)).peekable();
+        let first = *started.peek()?;
+        let unproven = (!group.is_proven(self.now)).then_some(first);
+        let before = started.find(|it| !it.available).or(unproven)?;
+        Some(format!("one replica at a time: {} is not stable yet", short(before.id)))
+    }
+
+    /// The volumes of wanted replicas that are smaller than the target declares, each with that size.
+    pub(super) fn undersized(&self) -> Vec<(VolumeId, &'a Volume, ByteSize)> {
+        let declared = self.release.into_iter().flat_map(|release| &release.manifest.volumes);
+        let each = declared.flat_map(|declared| {
+            let replicas = 0..self.groups.get(&declared.process).map_or(0, |group| group.desired);
+            let own =
+                replicas.filter_map(|replica| self.state.volumes.named(self.env_id, &declared.name, replica));
+            own.map(|(id, volume)| (id, volume.as_ref(), declared.size))
+        });
+        each.filter(|(_, volume, size)| volume.size < *size && volume.report.condition == Condition::Ready)
+            .collect()
+    }
+}
+
+impl Pass<'_, '_> {
+    /// Grows one volume to its declared size. The next pass sees what room is left then.
+    pub(super) fn grow_volume(&mut self) {
+        let Survey { state, observed, env, .. } = *self.survey;
+        for (volume, found, size) in self.survey.undersized() {
+            let (rooms, more) =
+                (Rooms::of(observed), ByteSize::from_bytes(size.bytes() - found.size.bytes()));
+            if rooms.fits(state, found.node, more).is_ok() {
+                let command = Command::Volume(VolumeCommand::Grow { volume, size, rooms });
+                return self.push(command, env.changed, format!("the manifest declares {size}"));
+            }
+        }
+    }
+
+    pub(super) fn reconcile_volumes(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
+        self.retire(group);
+        self.fill(name, group, target);
+        let survey = self.survey;
+        let mut queued =
+            group.keep.iter().filter(|it| survey.state.is_queued(it.id) && !is_surplus(it, group.most));
+        if let Some(next) = queued.find(|it| survey.hand_over_wait(group, it).is_none()) {
+            let command = Command::Instance(InstanceCommand::HandOver { instance: next.id });
+            self.push(command, next.instance.changed, "it is prepared, and waits for its volumes");
+        }
+    }
+
+    /// Stops what no hand-over replaces. Volumes are only detached.
+    fn retire(&mut self, group: &Group<'_>) {
+        let Survey { state, now, .. } = *self.survey;
+        let wanted = group.keep.iter().filter(|it| it.available && !is_surplus(it, group.desired));
+        let is_replaced = wanted.count() as u32 >= group.desired && group.is_proven(now);
+        let surplus = |it: &Replica<'_>| {
+            format!("{} wanted, and it is replica {}", group.desired, it.index.unwrap_or(0))
+        };
+        let mut available = group.available();
+        for replica in &group.keep {
+            let is_far = |node| node != replica.instance.node && !state.is_reachable(node);
+            if is_surplus(replica, group.most) {
+                self.drain(replica, surplus(replica));
+            } else if state.awaited(replica.id).any(|(_, other)| is_far(other.node)) {
+                self.drain(replica, "it waits for an instance on an offline node");
+            }
+        }
+        for replica in group.old.iter().filter(|it| !state.is_awaited(it.id)) {
+            if state.is_queued(replica.id) {
+                self.drain(replica, "it waits for a hand-over, and is no longer wanted");
+            } else if is_surplus(replica, if is_replaced { group.desired } else { group.most }) {
+                self.drain(replica, surplus(replica));
+            } else if is_replaced
+                && !state.is_pinned(replica.id, replica.instance)
+                && available.spare(replica).is_some()
+            {
+                self.drain(replica, "the instances with volumes have replaced it");
+            }
+        }
+        for replica in group.stranded.iter().filter(|it| !state.is_pinned(it.id, it.instance)) {
+            let why = if state.scheduler.is_lost(replica.instance.node) {
+                "its node is confirmed as lost"
+            } else if available.spare(replica).is_some() {
+                "its node is offline, and enough others are available"
+            } else {
+                continue;
+            };
+            let command = Command::Instance(InstanceCommand::Lose { instance: replica.id });
+            self.push(command, replica.instance.changed, why);
+        }
+    }
+
+    /// Places an instance for each replica that has none of the target.
+    fn fill(&mut self, name: &Name, group: &Group<'_>, deploy: DeployId) {
+        let survey = self.survey;
+        let Survey { state, observed, now, env_id: env, .. } = *survey;
+        if survey.held_until().is_some() || survey.awaits_others() {
+            return;
+        }
+        let mut chosen = Vec::new();
+        for replica in survey.vacancies(group) {
+            let Some(seat) = survey.seat(name, replica).filter(|_| self.steps.len() < limits::PLAN_STEPS)
+            else {
+                return;
+            };
+            let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
+            let sites = self.round.sites.get_or_insert_with(|| Sites::new(observed));
+            let Ok(node) = sites.take(survey, fleet, seat, &chosen) else {
+                // Where one replica without volumes finds no node, the next finds none either.
+                if seat.volumes(state).is_empty() {
+                    return;
+                }
+                continue;
+            };
+            chosen.push((replica, node));
+            let command =
+                InstanceCommand::AllocateReplica { env, process: name.clone(), replica, deploy, node };
+            self.push(
+                Command::Instance(command),
+                survey.env.changed,
+                format!("replica {replica} of {name} is wanted"),
+            );
+            // Which instance without volumes is left for the next replica shows in the next pass.
+            if group.old.iter().any(|it| it.index.is_none() && !state.is_awaited(it.id)) {
+                return;
+            }
+        }
+    }
+}
+
+fn is_surplus(replica: &Replica<'_>, count: u32) -> bool {
+    replica.index.is_some_and(|index| index >= count)
+}

@@ -1,0 +1,93 @@
+//! Alerts about volumes. Each volume has its own, so that one failure hides no other and each goes to its own org.
+
+use super::{FORMAT, Volume, VolumeCommand};
+use crate::{command::Command, observed::Observed, plan::Step, scheduler::Alert, state::State};
+use types::{
+    DurationMs, Timestamp, VolumeId, limits,
+    volume::{Condition, Usage},
+};
+
+/// The alerts of volumes to raise and to clear.
+pub(crate) fn steps(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for (&id, volume) in state.volumes.all.iter().filter(|_| state.format >= FORMAT) {
+        if !volume.is_current() && volume.alerts.is_empty() {
+            continue;
+        }
+        for (alert, finding) in findings(state, observed, (id, volume), now) {
+            let text =
+                finding.filter(|_| volume.is_current()).map(|it| format!("volume {} {it}", volume.label));
+            if text.is_some() != volume.alerts.contains_key(&alert) {
+                let command = Command::Volume(VolumeCommand::Alert { volume: id, alert, text });
+                steps.push(Step { command, cause: state.head, why: alert.name().to_owned() });
+            }
+        }
+    }
+    steps
+}
+
+fn findings(
+    state: &State,
+    observed: &Observed,
+    (id, volume): (VolumeId, &Volume),
+    now: Timestamp,
+) -> [(Alert, Option<String>); 5] {
+    let copy = || match volume.last_proven() {
+        Some(backup) => format!("its last proven copy is of {}", backup.at),
+        None => "it has no proven copy".to_owned(),
+    };
+    let damage = match &volume.report.condition {
+        Condition::Damaged(why) => Some(format!("is damaged: {why}; {}", copy())),
+        Condition::Deleted => Some(format!("is gone from its node; {}", copy())),
+        _ => None,
+    };
+    let lost = volume
+        .offline
+        .map(|_| format!("is on node {}, which is offline; {}", state.node_name(volume.node), copy()));
+    let failed = match &volume.report.backup_failure {
+        Some(failure) => Some(format!("could not be backed up: {}", failure.error)),
+        None if volume.backup.is_some() && !state.volumes.stores.contains_key(&volume.org) => {
+            Some("is not backed up: its org has no backup store".to_owned())
+        }
+        None => None,
+    };
+    let unproven = match &volume.report.verify_failure {
+        Some(failure) => Some(format!("failed its verification: {}; {}", failure.error, copy())),
+        None => {
+            volume.proof_due().filter(|due| now > *due).map(|_| format!("is overdue for a proof: {}", copy()))
+        }
+    };
+    let is_raised = volume.alerts.contains_key(&Alert::VolumeFull);
+    let hysteresis = if is_raised { limits::VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
+    let from = limits::VOLUME_NEARLY_FULL_PERCENT - hysteresis;
+    let usage = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()?.usage.get(&id));
+    let full = match usage.map(percent) {
+        Some(used) => (used >= from).then(|| format!("is {used} % full; grow it with holdfast volumes grow")),
+        // Without a lease nothing is known, and nothing changes.
+        None => is_raised.then(String::new),
+    };
+    [
+        (Alert::VolumeDamaged, damage),
+        (Alert::VolumeNodeLost, lost),
+        (Alert::VolumeBackupFailed, failed),
+        (Alert::VolumeUnproven, unproven),
+        (Alert::VolumeFull, full),
+    ]
+}
+
+fn percent(usage: &Usage) -> u64 {
+    let (used, free) = (u128::from(usage.used.bytes()), u128::from(usage.free.bytes()));
+    (used * 100).checked_div(used + free).unwrap_or(0) as u64
+}
+
+impl Volume {
+    /// When its last proven copy is too old: after twice the time that its policy takes for a backup and its proof.
+    /// `None` without a policy.
+    pub fn proof_due(&self) -> Option<Timestamp> {
+        let policy = self.backup.as_ref()?;
+        let began = self.ready?.max(self.scheduled);
+        let since = self.last_proven().map_or(began, |backup| backup.at.max(began));
+        let round = policy.every.as_ms().saturating_add(policy.verify_interval().as_ms());
+        Some(since.plus(DurationMs::from_ms(round.saturating_mul(2))).plus(limits::VOLUME_PROOF_SLACK))
+    }
+}

@@ -1,0 +1,343 @@
+//! Decisions about volumes.
+
+use super::{FORMAT, Loss, Rooms, Volume, VolumeCommand, VolumeEvent, VolumeRefusal, replica_name, report};
+use crate::{
+    command::Context,
+    confirmation::{Confirmed, Content},
+    decide::{Decision, at_most, conflict, done, missing},
+    deploys::decide::find_env,
+    event::Event,
+    rejection::Rejection,
+    state::State,
+};
+use std::sync::Arc;
+use types::{
+    ByteSize, EnvId, InstanceId, Name, NodeId, VolumeId, limits,
+    volume::{Condition, DesiredVolume, Origin, Task},
+};
+
+/// Decides a command about volumes.
+pub(crate) fn decide(
+    state: &State,
+    command: &VolumeCommand,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    if state.format < FORMAT {
+        return Err(Rejection::NotUpgraded);
+    }
+    match command {
+        VolumeCommand::Create { env, name, replica, size, node, rooms } => {
+            create(state, (*env, name, *replica), *size, (*node, rooms), context)
+        }
+        VolumeCommand::Grow { volume, size, rooms } => grow(state, *volume, *size, rooms),
+        VolumeCommand::Request { volume, task } => request(state, *volume, *task),
+        VolumeCommand::Report { node, volume, report } => report::decide(state, *node, *volume, report),
+        VolumeCommand::Restore { restore, rooms, shown, confirmed } => {
+            restore.decide(state, rooms, (shown, confirmed), context)
+        }
+        VolumeCommand::Delete { volume, force, shown, confirmed } => {
+            delete(state, *volume, *force, shown, confirmed)
+        }
+        VolumeCommand::SetStore { org, url, sealed } => {
+            state.has_org(*org)?;
+            check_url("the store's URL", url)?;
+            let event = VolumeEvent::StoreSet { org: *org, url: url.clone(), sealed: sealed.clone() };
+            Ok(done(vec![Event::Volume(event)], format!("volumes are backed up to {url}")))
+        }
+        VolumeCommand::Alert { volume, alert, text } => {
+            let (volume, alert) = (*volume, *alert);
+            let event = match (text, find(state, volume)?.alerts.contains_key(&alert)) {
+                (Some(text), false) => VolumeEvent::AlertRaised { volume, alert, text: text.clone() },
+                (None, true) => VolumeEvent::AlertCleared { volume, alert },
+                _ => return Ok(Decision::default()),
+            };
+            Ok(done(vec![Event::Volume(event)], "noted"))
+        }
+    }
+}
+
+pub(super) fn find(state: &State, id: VolumeId) -> Result<&Arc<Volume>, Rejection> {
+    state.volumes.get(id).ok_or_else(|| missing(format!("volume {id}")))
+}
+
+/// A decision that names the environment, so that its org sees the answer.
+pub(super) fn decided(state: &State, env: EnvId, events: Vec<VolumeEvent>, summary: String) -> Decision {
+    let mut decision = done(events.into_iter().map(Event::Volume).collect(), summary);
+    (decision.done.app, decision.done.env) = (state.envs.get(&env).map(|env| env.app), Some(env));
+    decision
+}
+
+pub(super) fn busy(volume: &Volume, is: impl Into<String>, instead: impl Into<String>) -> Rejection {
+    VolumeRefusal::Busy { volume: volume.short_name(), is: is.into(), instead: instead.into() }.into()
+}
+
+pub(super) fn check_url(what: &str, url: &str) -> Result<(), Rejection> {
+    at_most(format!("bytes of {what}"), url.len(), limits::BACKUP_STORE_URL_BYTES)?;
+    let place = url.strip_prefix("s3://").or_else(|| url.strip_prefix('/')).unwrap_or_default();
+    if place.is_empty() || place.contains(char::is_control) || place.split('/').any(|part| part == "..") {
+        let why = "must be an absolute directory or s3://BUCKET/PREFIX, without ..";
+        return Err(Rejection::Invalid { what: what.to_owned(), why });
+    }
+    Ok(())
+}
+
+fn check_size(size: ByteSize) -> Result<(), Rejection> {
+    match (limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
+        true => Ok(()),
+        false => Err(VolumeRefusal::Size { size }.into()),
+    }
+}
+
+/// Rejects one more volume of this size in an environment, wherever it would be.
+pub(crate) fn may_create(state: &State, env: EnvId, size: ByteSize) -> Result<(), Rejection> {
+    if state.format < FORMAT {
+        return Err(Rejection::NotUpgraded);
+    }
+    find_env(state, env)?;
+    check_size(size)?;
+    let kept = state.volumes.of_env(env).filter(|(_, volume)| volume.desired != DesiredVolume::Deleted);
+    at_most("volumes of an environment", kept.count() + 1, limits::ENV_VOLUMES)
+}
+
+/// Rejects a replica that no process can have.
+pub(super) fn check_replica(replica: u32) -> Result<(), Rejection> {
+    at_most("the replica of a volume", replica, limits::REPLICAS - 1)
+}
+
+fn create(
+    state: &State,
+    (env, name, replica): (EnvId, &Name, u32),
+    size: ByteSize,
+    (node, rooms): (Option<NodeId>, &Rooms),
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    may_create(state, env, size)?;
+    check_replica(replica)?;
+    if state.volumes.named(env, name, replica).is_some() {
+        return Err(Rejection::NameTaken { what: "volume", name: name.clone() });
+    }
+    let node = node.map_or_else(|| rooms.choose(state, (env, replica), size), Ok)?;
+    rooms.takes(state, node, size)?;
+    let volume = VolumeId::from_parts(context.now, context.dice(0));
+    let (short, on) = (replica_name(name, replica), state.node_name(node));
+    let created = VolumeEvent::Created { volume, env, name: name.clone(), replica, node, size };
+    Ok(decided(state, env, vec![created], format!("created volume {short} of {size} on {on}"))
+        .with_node(node))
+}
+
+/// A volume that has its name and is not damaged.
+fn usable<'a>(state: &'a State, id: VolumeId, cannot: &'static str) -> Result<&'a Arc<Volume>, Rejection> {
+    let volume = find(state, id)?;
+    let is = match (volume.desired, &volume.report.condition) {
+        (DesiredVolume::Deleted, _) | (_, Condition::Deleted) => "deleted",
+        (DesiredVolume::Fenced, _) => "fenced",
+        (_, Condition::Damaged(_)) => "damaged",
+        _ if volume.is_pending => "being restored",
+        _ => return Ok(volume),
+    };
+    Err(conflict(format!("volume {}", volume.short_name()), is, cannot))
+}
+
+fn grow(state: &State, id: VolumeId, size: ByteSize, rooms: &Rooms) -> Result<Decision, Rejection> {
+    let volume = usable(state, id, "grow")?;
+    let name = volume.short_name();
+    if size < volume.size {
+        let used = rooms.usage(volume.node, id).map(|usage| usage.used);
+        return Err(VolumeRefusal::Smaller { volume: name, size: volume.size, used, wanted: size }.into());
+    }
+    if size == volume.size {
+        return Ok(decided(state, volume.env, Vec::new(), format!("volume {name} has {size} already")));
+    }
+    check_size(size)?;
+    rooms.fits(state, volume.node, ByteSize::from_bytes(size.bytes() - volume.size.bytes()))?;
+    let resized = VolumeEvent::Resized { volume: id, size };
+    Ok(decided(state, volume.env, vec![resized], format!("volume {name} grows to {size}")))
+}
+
+/// The restore that still reads a snapshot of a volume: that with this number, or any.
+fn reader(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
+    let reads = |other: &Volume| match other.origin {
+        Origin::Snapshot { volume, number } => volume == id && snapshot.is_none_or(|asked| asked == number),
+        _ => false,
+    };
+    let mut others = state.volumes.on_node(state.volumes.get(id)?.node);
+    others
+        .find(|(_, it)| it.desired == DesiredVolume::Active && it.ready.is_none() && reads(it))
+        .map(|it| it.0)
+}
+
+fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejection> {
+    let volume = find(state, id)?;
+    // The backups of a damaged volume are what is left of it, and its snapshots take the room that a restore needs.
+    if !(volume.is_current() && matches!(task, Task::Verify | Task::DeleteSnapshot(_))) {
+        usable(state, id, "do this")?;
+    }
+    if volume.offline.is_some() {
+        let is = format!("is on node {}, which is offline", state.node_name(volume.node));
+        return Err(busy(volume, is, "try again when the node is back"));
+    }
+    at_most("tasks that wait for one volume", volume.tasks.len() + 1, limits::VOLUME_TASKS)?;
+    let waiting = |kind: Task| volume.tasks.values().filter(|task| **task == kind).count();
+    let (name, report) = (volume.short_name(), &volume.report);
+    let what = match task {
+        Task::Snapshot => {
+            let taken = report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
+            at_most("snapshots of one volume", taken + waiting(task) + 1, limits::VOLUME_SNAPSHOTS)?;
+            "a snapshot".to_owned()
+        }
+        Task::DeleteSnapshot(number) => {
+            if !report.snapshots.iter().any(|snapshot| snapshot.number == number) {
+                return Err(missing(format!("snapshot {number} of volume {name}")));
+            }
+            if let Some(restore) = reader(state, id, Some(number)) {
+                return Err(restoring(volume, restore));
+            }
+            format!("the deletion of snapshot {number}")
+        }
+        Task::Backup | Task::Verify if !state.volumes.stores.contains_key(&volume.org) => {
+            return Err(VolumeRefusal::NoStore.into());
+        }
+        Task::Backup => "a backup".to_owned(),
+        Task::Verify if report.backups.is_empty() && waiting(Task::Backup) == 0 => {
+            return Err(busy(
+                volume,
+                "has no backup",
+                format!("make one with holdfast volumes backup {name}"),
+            ));
+        }
+        Task::Verify => "a verification".to_owned(),
+    };
+    let asked = VolumeEvent::TaskRequested { volume: id, number: volume.last_task.saturating_add(1), task };
+    Ok(decided(state, volume.env, vec![asked], format!("requested {what} of volume {name}")))
+}
+
+pub(super) fn restoring(volume: &Volume, restore: VolumeId) -> Rejection {
+    let instead = format!("wait for that, or abandon it with holdfast volumes delete {restore}");
+    busy(volume, "is being restored", instead)
+}
+
+/// The process that has a volume, or would get an empty one in its place.
+fn attached_to<'a>(state: &'a State, volume: &Volume) -> Option<&'a Name> {
+    let env = state.envs.get(&volume.env).filter(|_| volume.is_current());
+    let mut deploys = env.into_iter().flat_map(|env| [(env.serving, Some(&env.scale)), (env.rolling, None)]);
+    let declared = deploys.find_map(|(deploy, scale)| {
+        let declared = state.release_of(deploy)?.manifest.volumes.iter().find(|it| it.name == volume.name)?;
+        let scale = scale.or_else(|| Some(&state.deploys.get(&deploy?)?.scale))?;
+        (scale.get(&declared.process).is_some_and(|count| volume.replica < *count))
+            .then_some(&declared.process)
+    });
+    // An instance that is told to stop on an offline node stops before its agent removes the volume.
+    let runs = |id: &InstanceId| {
+        let instance = state.instances.get(id)?;
+        (instance.is_live() || volume.offline.is_none()).then_some(&instance.process)
+    };
+    declared.or_else(|| volume.instances.iter().find_map(runs))
+}
+
+/// What is lost if a volume is deleted: all that was written since its last proven backup.
+///
+/// # Errors
+/// It is attached, a restore needs it, or it has no proven backup and `force` is not set.
+pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Rejection> {
+    let volume = find(state, id)?;
+    let name = volume.short_name();
+    if volume.desired == DesiredVolume::Deleted {
+        return Err(conflict(format!("volume {name}"), "deleted", "be deleted again"));
+    }
+    if let Some(process) = attached_to(state, volume) {
+        let instead = match volume.is_current() {
+            true => format!("run holdfast volumes detach {name}, or wait until its instance has stopped"),
+            false => "wait until its instance has stopped".to_owned(),
+        };
+        return Err(busy(volume, format!("is attached to process {process}"), instead));
+    }
+    if let Some(restore) = state.volumes.replacement(id).map(|it| it.0).or_else(|| reader(state, id, None)) {
+        return Err(restoring(volume, restore));
+    }
+    let proven = volume.last_proven();
+    // Nothing has written to a restore that has not got its name.
+    if proven.is_none() && !force && !volume.is_pending {
+        let instead = match volume.is_current() {
+            true => format!(
+                "run holdfast volumes backup {name} and holdfast volumes verify {name}, or lose its data with --force"
+            ),
+            false => "to lose its data, use --force".to_owned(),
+        };
+        return Err(VolumeRefusal::Unproven { volume: name, instead }.into());
+    }
+    Ok(Loss::of(volume, proven.map(|backup| backup.at)))
+}
+
+fn delete(
+    state: &State,
+    id: VolumeId,
+    forced: bool,
+    shown: &Content,
+    confirmed: &Confirmed,
+) -> Result<Decision, Rejection> {
+    confirmed.check()?;
+    let volume = find(state, id)?;
+    Content::of_volume(state, id).unchanged_since(shown)?;
+    deletion(state, id, forced)?;
+    let (name, node) = (volume.short_name(), state.node_name(volume.node));
+    let summary = match (volume.is_pending, volume.offline) {
+        (true, _) => format!("abandoned the restore of volume {name}"),
+        (false, Some(_)) => format!("deleted volume {name}; node {node} removes it when it is back"),
+        (false, None) => format!("deleted volume {name}"),
+    };
+    let deleted = VolumeEvent::Deleted { volume: id, forced, confirmed: confirmed.clone() };
+    Ok(decided(state, volume.env, vec![deleted], summary))
+}
+
+impl Content {
+    /// What the deletion of a volume is bound to. A newer backup only makes the loss smaller, so it changes nothing.
+    pub fn of_volume(state: &State, id: VolumeId) -> Self {
+        let mut content = Self::default();
+        if let Some(volume) = state.volumes.get(id) {
+            let desired = format!("{:?}", volume.desired).to_lowercase();
+            content.add("volume", id.to_string());
+            content.add("state", if volume.is_pending { "being restored".to_owned() } else { desired });
+            content.add("copy", volume.proof_text());
+            content.add("last use", volume.detached.map_or_else(|| "none".to_owned(), |at| at.to_string()));
+        }
+        content
+    }
+}
+
+fn remaining<'a>(
+    what: String,
+    volumes: impl Iterator<Item = (VolumeId, &'a Arc<Volume>)>,
+    instead: &'static str,
+) -> Result<(), Rejection> {
+    let kept = volumes.filter(|(_, volume)| volume.desired != DesiredVolume::Deleted);
+    let names = kept.map(|(id, volume)| match volume.is_current() {
+        true => volume.label.clone(),
+        false => format!("{} ({id})", volume.label),
+    });
+    match crate::plan::listed(names) {
+        Some(volumes) => Err(VolumeRefusal::Remaining { what, volumes, instead }.into()),
+        None => Ok(()),
+    }
+}
+
+impl State {
+    /// Rejects the deletion of an environment that has volumes.
+    ///
+    /// # Errors
+    /// One of its volumes is not deleted.
+    pub fn env_has_no_volumes(&self, env: EnvId) -> Result<(), Rejection> {
+        let instead = "detach them, then delete them with holdfast volumes delete";
+        remaining(format!("environment {}", self.env_label(env)), self.volumes.of_env(env), instead)
+    }
+
+    /// Rejects the removal of a node that has volumes. Fenced ones on an offline node go with it.
+    ///
+    /// # Errors
+    /// One of its volumes is not deleted.
+    pub fn node_has_no_volumes(&self, node: NodeId) -> Result<(), Rejection> {
+        let kept = self.volumes.on_node(node);
+        let kept = kept.filter(|(_, it)| it.desired == DesiredVolume::Active || it.offline.is_none());
+        let instead = "move them with holdfast volumes restore --to NODE, or delete them";
+        remaining(format!("node {}", self.node_name(node)), kept, instead)
+    }
+}

@@ -1,0 +1,255 @@
+//! Volumes: each lives on one node for life, and at most one holds a name.
+//!
+//! ```text
+//!   created ──────────────────────────▶ active ──▶ fenced ──▶ deleted (the record stays, with its backups)
+//!   restoring ── ready on its node ──────▲  └────────────────────▲
+//!       └──────── deleted: the restore is abandoned ─────────────┘
+//! ```
+//! A restore makes a new volume. The old one keeps the name and its writer until the new one is ready, so a restore
+//! that fails changes nothing. All events are of format 5.
+//!
+//! Invariant `one_writer`: a plan names one writer of a volume at most, and none of a fenced one.
+
+pub(crate) mod alerts;
+pub(crate) mod decide;
+pub(crate) mod plans;
+mod report;
+mod restore;
+mod room;
+pub(crate) mod state;
+
+pub use decide::deletion;
+pub use restore::{Loss, Restoration, Restore, Source};
+pub use room::{Rooms, room};
+pub use state::{Store, Volume, Volumes};
+
+use crate::{
+    confirmation::{Confirmed, Content},
+    event::Subject,
+    scheduler::Alert,
+    secrets::Sealed,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use types::{
+    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, Timestamp, VolumeId,
+    volume::{Backup, Condition, Failure, Handover, Origin, Proof, Snapshot, Task, TaskResult, VolumeReport},
+};
+
+/// The format of events from which on there are volumes.
+pub const FORMAT: u32 = 5;
+
+/// Events of volumes. Stored: see [`crate::Event`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
+pub enum VolumeEvent {
+    /// An empty volume took a free name.
+    Created { volume: VolumeId, env: EnvId, name: Name, replica: u32, node: NodeId, size: ByteSize },
+    /// A volume is being filled from a snapshot or a backup. It takes the name now if that is free, else when it is
+    /// ready.
+    RestoreStarted {
+        volume: VolumeId,
+        #[serde(with = "crate::codec::as_text")]
+        restore: Box<Restored>,
+        confirmed: Confirmed,
+    },
+    /// An instance has the volume for its whole life. Written with the instance's allocation.
+    Attached { volume: VolumeId, instance: InstanceId },
+    /// It is to have this larger size.
+    Resized { volume: VolumeId, size: ByteSize },
+    /// A user asked for an action.
+    TaskRequested { volume: VolumeId, number: u64, task: Task },
+    /// Its agent saw a change. `report` is the agent's own count for the volume.
+    Changed {
+        volume: VolumeId,
+        report: u64,
+        #[serde(with = "crate::codec::as_text")]
+        change: VolumeChange,
+    },
+    /// A restored volume took its name. Nothing writes to it again.
+    Fenced { volume: VolumeId, by: VolumeId },
+    /// Its name is free, and its node removes it. Its backups stay.
+    Deleted { volume: VolumeId, forced: bool, confirmed: Confirmed },
+    /// The org's volumes are backed up to this store from now on.
+    StoreSet { org: OrgId, url: String, sealed: Sealed },
+    /// A condition of the volume began. The channels of its org report it.
+    AlertRaised { volume: VolumeId, alert: Alert, text: String },
+    /// It ended.
+    AlertCleared { volume: VolumeId, alert: Alert },
+    /// An instance starts only after these have stopped. Written with its allocation, for one of its volumes.
+    Queued { volume: VolumeId, instance: InstanceId, predecessors: crate::state::Predecessors },
+}
+
+/// The volume that a restore makes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restored {
+    /// Its environment.
+    pub env: EnvId,
+    /// Its name.
+    pub name: Name,
+    /// Its replica.
+    pub replica: u32,
+    /// Its node.
+    pub node: NodeId,
+    /// Its size.
+    pub size: ByteSize,
+    /// What it is filled with.
+    pub origin: Origin,
+    /// The time of that snapshot or backup, if the log knows it.
+    pub as_of: Option<Timestamp>,
+    /// The backup that it comes from; for a snapshot, the last proven one before that.
+    pub source: Option<Backup>,
+    /// The volume that has the name now.
+    pub replaces: Option<VolumeId>,
+}
+
+/// One difference between a report and what the log knew. Stored as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeChange {
+    /// It is in this condition now.
+    Condition(Condition),
+    /// Its file system has this size; if it could not grow, with the reason.
+    Size(ByteSize, Option<String>),
+    /// These snapshots were taken.
+    SnapshotsTaken(Vec<Snapshot>),
+    /// The snapshots with these numbers are gone.
+    SnapshotsRemoved(Vec<u32>),
+    /// These backups were made.
+    BackedUp(Vec<Backup>),
+    /// The backups with these ids are gone.
+    BackupsRemoved(Vec<String>),
+    /// The backups with these ids passed a verification.
+    Verified(BTreeMap<String, Proof>),
+    /// The backups with these ids were found bad.
+    ProofsWithdrawn(Vec<String>),
+    /// A backup failed; with `None`, backups work again.
+    BackupFailure(Option<Failure>),
+    /// A verification failed; with `None`, verifications pass again.
+    VerifyFailure(Option<Failure>),
+    /// It got another writer.
+    HandedOver(Handover),
+    /// The tasks with these numbers ended.
+    TasksEnded(BTreeMap<u64, TaskResult>),
+}
+
+impl VolumeChange {
+    const fn kind(&self) -> &'static str {
+        match self {
+            Self::Condition(Condition::Creating) => "volume.creating",
+            Self::Condition(Condition::Failed(_)) => "volume.failed",
+            Self::Condition(Condition::Ready) => "volume.ready",
+            Self::Condition(Condition::Damaged(_)) => "volume.damaged",
+            Self::Condition(Condition::Deleted) => "volume.removed",
+            Self::Size(_, None) => "volume.grown",
+            Self::Size(_, Some(_)) => "volume.grow_failed",
+            Self::SnapshotsTaken(_) => "volume.snapshot_taken",
+            Self::SnapshotsRemoved(_) => "volume.snapshot_removed",
+            Self::BackedUp(_) => "volume.backed_up",
+            Self::BackupsRemoved(_) => "volume.backup_removed",
+            Self::Verified(_) => "volume.verified",
+            Self::ProofsWithdrawn(_) => "volume.proof_withdrawn",
+            Self::BackupFailure(Some(_)) => "volume.backup_failed",
+            Self::BackupFailure(None) => "volume.backup_recovered",
+            Self::VerifyFailure(Some(_)) => "volume.verify_failed",
+            Self::VerifyFailure(None) => "volume.verify_recovered",
+            Self::HandedOver(_) => "volume.handed_over",
+            Self::TasksEnded(_) => "volume.task_ended",
+        }
+    }
+}
+
+impl VolumeEvent {
+    /// Its stable name, and its aggregate.
+    pub(crate) const fn describe(&self) -> (&'static str, Subject) {
+        let (kind, volume) = match self {
+            Self::Created { volume, .. } => ("volume.created", volume),
+            Self::RestoreStarted { volume, .. } => ("volume.restore_started", volume),
+            Self::Attached { volume, .. } => ("volume.attached", volume),
+            Self::Queued { volume, .. } => ("volume.handover_queued", volume),
+            Self::Resized { volume, .. } => ("volume.resized", volume),
+            Self::TaskRequested { volume, .. } => ("volume.task_requested", volume),
+            Self::Changed { volume, change, .. } => (change.kind(), volume),
+            Self::Fenced { volume, .. } => ("volume.fenced", volume),
+            Self::Deleted { volume, .. } => ("volume.deleted", volume),
+            Self::AlertRaised { volume, .. } => ("alert.raised", volume),
+            Self::AlertCleared { volume, .. } => ("alert.cleared", volume),
+            Self::StoreSet { org, .. } => return ("volume.store_set", Subject::Org(*org)),
+        };
+        (kind, Subject::Volume(*volume))
+    }
+}
+
+/// Commands about volumes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
+pub enum VolumeCommand {
+    /// Makes an empty volume, on this node or on one that has room.
+    Create { env: EnvId, name: Name, replica: u32, size: ByteSize, node: Option<NodeId>, rooms: Rooms },
+    /// Makes a volume larger.
+    Grow { volume: VolumeId, size: ByteSize, rooms: Rooms },
+    /// Asks the volume's agent for an action. [`Volume::task_of`] gives its number.
+    Request { volume: VolumeId, task: Task },
+    /// From an agent: all that it knows of one volume.
+    Report { node: NodeId, volume: VolumeId, report: Box<VolumeReport> },
+    /// Starts a restore. `shown` is [`Restoration::content`].
+    Restore { restore: Restore, rooms: Rooms, shown: Content, confirmed: Confirmed },
+    /// Deletes a volume, or abandons a restore. `shown` is what [`Content::of_volume`] gave.
+    Delete { volume: VolumeId, force: bool, shown: Content, confirmed: Confirmed },
+    /// Sets an org's backup store. `sealed` has its password and variables.
+    SetStore { org: OrgId, url: String, sealed: Sealed },
+    /// From a reconciler: raises an alert with this text, or clears it.
+    Alert { volume: VolumeId, alert: Alert, text: Option<String> },
+}
+
+/// The rule that forbids a command about volumes.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
+pub enum VolumeRefusal {
+    #[error("a volume has from {} to {}, not {size}", types::limits::VOLUME_MIN, types::limits::VOLUME_MAX)]
+    Size { size: ByteSize },
+    #[error(
+        "volume {volume} has {size}{}, and a volume never shrinks; to get one of {wanted}, create it and copy the files",
+        .used.map(|used| format!(", of which {} are used", mebibytes(used.bytes().div_ceil(1 << 20)))).unwrap_or_default()
+    )]
+    Smaller { volume: String, size: ByteSize, used: Option<ByteSize>, wanted: ByteSize },
+    #[error(
+        "node {node} has room for {} of volumes, and {wanted} more are needed; delete snapshots or volumes there, or free its disk",
+        mebibytes(.room.bytes() >> 20)
+    )]
+    NoRoom { node: Name, room: ByteSize, wanted: ByteSize },
+    #[error("node {node} cannot take volumes: {why}")]
+    Node { node: Name, why: String },
+    #[error("no node can take a volume of {wanted}: {why}")]
+    NoNode { wanted: ByteSize, why: String },
+    #[error("this org has no backup store; set one with holdfast volumes store set")]
+    NoStore,
+    #[error("volume {volume} has no proven backup; {instead}")]
+    Unproven { volume: String, instead: String },
+    #[error("volume {volume} {is}; {instead}")]
+    Busy { volume: String, is: String, instead: String },
+    #[error("{what} still has volumes: {volumes}; {instead}")]
+    Remaining { what: String, volumes: String, instead: &'static str },
+}
+
+impl VolumeRefusal {
+    /// The problem code on the wire.
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Size { .. } => "invalid_request",
+            Self::NoRoom { .. } | Self::NoNode { .. } => "no_room",
+            Self::Unproven { .. } => "no_proven_backup",
+            _ => "conflict",
+        }
+    }
+}
+
+const fn mebibytes(count: u64) -> ByteSize {
+    ByteSize::from_bytes(count.saturating_mul(1 << 20))
+}
+
+/// `data` for the first replica, `data.1` for the second.
+pub fn replica_name(name: &Name, replica: u32) -> String {
+    if replica == 0 { name.to_string() } else { format!("{name}.{replica}") }
+}

@@ -1,0 +1,298 @@
+//! Restores: what a new volume is filled with, where it goes, and what is lost.
+
+use super::{
+    Restored, Rooms, Volume, VolumeEvent, VolumeRefusal,
+    decide::{busy, check_replica, check_url, decided, find, may_create, restoring},
+    replica_name,
+};
+use crate::{
+    command::Context,
+    confirmation::{Confirmed, Content},
+    decide::{Decision, at_most, conflict, missing},
+    nodes::decide::PARTIAL_VIEW_REMOVES_NOTHING,
+    rejection::Rejection,
+    state::State,
+};
+use types::{
+    ByteSize, EnvId, Name, NodeId, Timestamp, VolumeId, limits,
+    volume::{Backup, Condition, DesiredVolume, Origin},
+};
+
+/// In the place of a backup's id: the newest one.
+const LATEST: &str = "latest";
+
+/// A restore, as a user asks for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// The environment that gets the new volume.
+    pub env: EnvId,
+    /// The name that it takes.
+    pub name: Name,
+    /// Its replica.
+    pub replica: u32,
+    /// The volume whose snapshots and backups are meant. `None`: the one that has the name, else the last that had it.
+    pub of: Option<VolumeId>,
+    /// What it is filled with.
+    pub from: Source,
+    /// Its node. `None`: that of the volume that has the name, else one with room.
+    pub to: Option<NodeId>,
+    /// Its size, if it is to be larger than the old volume. A new name that no release declares needs one.
+    pub size: Option<ByteSize>,
+}
+
+/// What a restore reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// [`Volume::last_proven`].
+    LastProven,
+    /// The snapshot with this number.
+    Snapshot(u32),
+    /// The backup whose id begins so, of any volume that had the name; or `latest`, proven or not.
+    Backup(String),
+    /// A repository that the log need not know.
+    Repository {
+        /// Its URL.
+        url: String,
+        /// The backup in it; `None` for the latest.
+        id: Option<String>,
+        /// The cluster that must have made it; `None` accepts a foreign one.
+        cluster: Option<String>,
+    },
+}
+
+/// The writes to a volume that a restore or a deletion gives up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    /// What was written after this is lost. `None`: no copy is known, so all may be.
+    pub from: Option<Timestamp>,
+    /// When its node was found offline. `None`: until the volume is replaced or deleted.
+    pub to: Option<Timestamp>,
+}
+
+impl Loss {
+    pub(super) fn of(volume: &Volume, from: Option<Timestamp>) -> Self {
+        // A backup from after that has its time from a clock that is ahead.
+        Self { from, to: volume.offline.filter(|to| Some(*to) > from) }
+    }
+}
+
+/// What a restore would do now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restoration {
+    /// The volume that it makes.
+    pub new: Restored,
+    /// What the volume that has the name loses; `None` if the name is free.
+    pub loss: Option<Loss>,
+    /// That volume's node is offline and may still write: the confirmation must acknowledge
+    /// [`PARTIAL_VIEW_REMOVES_NOTHING`].
+    pub must_declare_off: bool,
+    /// An earlier restore that failed, and is deleted with this one.
+    pub abandons: Option<VolumeId>,
+    /// What the confirmation is bound to. Of the last proven backup that is not its id: a newer one loses less.
+    pub content: Content,
+}
+
+/// What a source turned out to be.
+struct Found {
+    origin: Origin,
+    as_of: Option<Timestamp>,
+    source: Option<Backup>,
+    size: Option<ByteSize>,
+    /// The only node that can read it.
+    node: Option<NodeId>,
+}
+
+impl From<&Backup> for Found {
+    fn from(backup: &Backup) -> Self {
+        let (repository, id) = (backup.repository.clone(), backup.id.clone());
+        Self {
+            origin: Origin::Backup { repository, id, cluster: None },
+            as_of: Some(backup.at),
+            source: Some(backup.clone()),
+            size: Some(backup.size),
+            node: None,
+        }
+    }
+}
+
+impl Restore {
+    /// What this restore would do. It changes nothing.
+    ///
+    /// # Errors
+    /// The rule that forbids it.
+    pub fn plan(&self, state: &State, rooms: &Rooms) -> Result<Restoration, Rejection> {
+        may_create(state, self.env, limits::VOLUME_MIN)?;
+        check_replica(self.replica)?;
+        let old = state.volumes.named(self.env, &self.name, self.replica);
+        let pending = old.and_then(|(id, _)| state.volumes.replacement(id));
+        if let (Some((_, old)), Some((id, other))) = (old, pending)
+            && other.report.condition == Condition::Creating
+        {
+            return Err(restoring(old, id));
+        }
+        let found = self.find(state)?;
+        let has_store = state.org_of(self.env).is_some_and(|org| state.volumes.stores.contains_key(&org));
+        if matches!(found.origin, Origin::Backup { .. }) && !has_store {
+            return Err(VolumeRefusal::NoStore.into());
+        }
+        let declared = state.declared_volume(self.env, &self.name).map(|declared| declared.size);
+        let sizes = [found.size, self.size, declared, old.map(|(_, old)| old.size)];
+        let size = sizes.into_iter().flatten().max().ok_or_else(|| Rejection::Invalid {
+            what: "a restore under a new name".to_owned(),
+            why: "needs a size: give one, or create the volume first",
+        })?;
+        may_create(state, self.env, size)?;
+        let node = self.place(state, rooms, (found.node, old.map(|(_, old)| &**old)), size)?;
+        let must_declare_off = old.is_some_and(|(_, old)| old.offline.is_some());
+        let mut content = Content::default();
+        content.add("volume", old.map_or_else(|| "none".to_owned(), |(id, _)| id.to_string()));
+        content.add("its node", if must_declare_off { "offline" } else { "not offline" });
+        content.add("new node", state.node_name(node));
+        let source = match self.from {
+            Source::LastProven => self.meant(state)?.1.proof_text(),
+            _ => found.as_of.map_or_else(|| "a repository".to_owned(), |at| at.to_string()),
+        };
+        content.add("source", source);
+        let Found { origin, as_of, source, .. } = found;
+        let (env, name, replica, replaces) = (self.env, self.name.clone(), self.replica, old.map(|it| it.0));
+        Ok(Restoration {
+            new: Restored { env, name, replica, node, size, origin, as_of, source, replaces },
+            loss: old.map(|(_, old)| Loss::of(old, as_of)),
+            must_declare_off,
+            abandons: pending.map(|(id, _)| id),
+            content,
+        })
+    }
+
+    pub(super) fn decide(
+        &self,
+        state: &State,
+        rooms: &Rooms,
+        (shown, confirmed): (&Content, &Confirmed),
+        context: &Context,
+    ) -> Result<Decision, Rejection> {
+        confirmed.check()?;
+        let Restoration { new, must_declare_off, abandons, content, .. } = self.plan(state, rooms)?;
+        content.unchanged_since(shown)?;
+        let name = replica_name(&self.name, self.replica);
+        if must_declare_off && !confirmed.acknowledged.iter().any(|it| it == PARTIAL_VIEW_REMOVES_NOTHING) {
+            let cannot = "be replaced until you confirm that the node is off";
+            return Err(conflict(format!("volume {name}"), "on an offline node", cannot));
+        }
+        let (node, volume) = (new.node, VolumeId::from_parts(context.now, context.dice(0)));
+        let deleted = |volume| VolumeEvent::Deleted { volume, forced: false, confirmed: confirmed.clone() };
+        let started =
+            VolumeEvent::RestoreStarted { volume, restore: Box::new(new), confirmed: confirmed.clone() };
+        let events = abandons.map(deleted).into_iter().chain([started]).collect();
+        let summary = format!("restoring volume {name} on {} as {volume}", state.node_name(node));
+        Ok(decided(state, self.env, events, summary).with_node(node))
+    }
+
+    fn place(
+        &self,
+        state: &State,
+        rooms: &Rooms,
+        (only, old): (Option<NodeId>, Option<&Volume>),
+        size: ByteSize,
+    ) -> Result<NodeId, Rejection> {
+        let node = match (self.to, only, old) {
+            (Some(to), Some(only), _) if to != only => {
+                let why = "must be the snapshot's own; to move a volume, restore a backup";
+                return Err(Rejection::Invalid { what: "the node".to_owned(), why });
+            }
+            (Some(node), ..) | (_, Some(node), _) => node,
+            (None, None, Some(old)) if old.offline.is_some() => {
+                let is = format!("is on node {}, which is offline", state.node_name(old.node));
+                return Err(busy(old, is, "name another node with --to"));
+            }
+            (None, None, Some(old)) => old.node,
+            (None, None, None) => rooms.choose(state, (self.env, self.replica), size)?,
+        };
+        rooms.takes(state, node, size).map(|_| node)
+    }
+
+    /// The volumes that had the name, newest first.
+    fn namesakes<'a>(&self, state: &'a State) -> Vec<(VolumeId, &'a Volume)> {
+        let all = state.volumes.of_env(self.env).map(|(id, volume)| (id, &**volume));
+        let mut named: Vec<_> =
+            all.filter(|(_, it)| it.name == self.name && it.replica == self.replica).collect();
+        named.sort_by_key(|(id, it)| std::cmp::Reverse((it.is_current(), it.ready.is_some(), it.ended, *id)));
+        named
+    }
+
+    /// The volume whose snapshots and backups are meant.
+    fn meant<'a>(&self, state: &'a State) -> Result<(VolumeId, &'a Volume), Rejection> {
+        match self.of {
+            Some(id) => match find(state, id)? {
+                volume if Some(volume.org) == state.org_of(self.env) => Ok((id, volume)),
+                _ => Err(missing(format!("volume {id}"))),
+            },
+            None => (self.namesakes(state).first().copied())
+                .ok_or_else(|| missing(format!("volume {}", replica_name(&self.name, self.replica)))),
+        }
+    }
+
+    fn find(&self, state: &State) -> Result<Found, Rejection> {
+        match &self.from {
+            Source::LastProven => {
+                let (_, volume) = self.meant(state)?;
+                volume.last_proven().map(Found::from).ok_or_else(|| self.unproven(state, volume))
+            }
+            Source::Snapshot(number) => snapshot(self.meant(state)?, *number),
+            Source::Backup(id) if id == LATEST => {
+                let (_, volume) = self.meant(state)?;
+                let newest = volume.report.backups.last().or(volume.source.as_ref());
+                newest.map(Found::from).ok_or_else(|| self.unproven(state, volume))
+            }
+            Source::Backup(prefix) => {
+                let meant = self.meant(state)?;
+                let volumes = [meant].into_iter().chain(self.namesakes(state));
+                let all = volumes.flat_map(|(_, it)| it.report.backups.iter().chain(&it.source));
+                let mut matching = all.filter(|backup| !prefix.is_empty() && backup.id.starts_with(prefix));
+                let what = format!("backup {prefix:.64} of volume {}", meant.1.short_name());
+                let backup = matching.next().ok_or_else(|| missing(&what))?;
+                match matching.all(|other| other.id == backup.id) {
+                    true => Ok(backup.into()),
+                    false => Err(Rejection::Invalid { what, why: "matches several; give more digits" }),
+                }
+            }
+            Source::Repository { url, id, cluster } => {
+                check_url("the repository's URL", url)?;
+                let id = id.clone().unwrap_or_else(|| LATEST.to_owned());
+                at_most("bytes of a backup's id", id.len(), 64)?;
+                let origin = Origin::Backup { repository: url.clone(), id, cluster: cluster.clone() };
+                Ok(Found { origin, as_of: None, source: None, size: None, node: None })
+            }
+        }
+    }
+
+    /// Names the backups that there are instead of a proven one.
+    fn unproven(&self, state: &State, volume: &Volume) -> Rejection {
+        let earlier = self.namesakes(state).into_iter().filter_map(|(_, other)| other.last_proven());
+        let all = volume.report.backups.iter().rev().chain(&volume.source).chain(earlier);
+        let texts = all.map(|backup| {
+            let kind = if backup.proof.is_some() { "proven, of an earlier volume" } else { "not proven" };
+            format!("{:.8} of {} ({kind})", backup.id, backup.at)
+        });
+        let instead = match crate::plan::listed(texts) {
+            Some(backups) => format!("choose one with --backup: {backups}"),
+            None => "it has no other either; use --snapshot or --repository".to_owned(),
+        };
+        VolumeRefusal::Unproven { volume: volume.short_name(), instead }.into()
+    }
+}
+
+fn snapshot((id, volume): (VolumeId, &Volume), number: u32) -> Result<Found, Rejection> {
+    let is_going = volume.desired == DesiredVolume::Deleted
+        || volume.tasks.values().any(|task| *task == types::volume::Task::DeleteSnapshot(number));
+    let found = volume.report.snapshots.iter().find(|snapshot| snapshot.number == number && !is_going);
+    let at = found.ok_or_else(|| missing(format!("snapshot {number} of volume {}", volume.short_name())))?.at;
+    let mut backups = volume.report.backups.iter().rev().chain(&volume.source);
+    Ok(Found {
+        origin: Origin::Snapshot { volume: id, number },
+        as_of: Some(at),
+        source: backups.find(|backup| backup.proof.is_some() && backup.at <= at).cloned(),
+        size: Some(volume.size),
+        node: Some(volume.node),
+    })
+}

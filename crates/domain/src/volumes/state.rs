@@ -1,0 +1,493 @@
+//! What the log knows of volumes.
+
+use super::{Restored, VolumeEvent, replica_name};
+use crate::{
+    event::{Actor, Envelope, Event, Subject},
+    nodes::{NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING},
+    scheduler::{Alert, Raised},
+    secrets::Sealed,
+    state::{InstanceState, State},
+};
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+use types::{
+    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, RequestId, Timestamp, VolumeId, limits,
+    manifest::{self, BackupPolicy, SnapshotPolicy},
+    volume::{Backup, Condition, DesiredVolume, NodeVolumes, Origin, Task, VolumeReport},
+};
+
+/// A volume. The record of a deleted one stays, for its backups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Volume {
+    /// Whose it is.
+    pub org: OrgId,
+    /// Its environment, which may be gone if the volume is deleted.
+    pub env: EnvId,
+    /// Its name in the environment.
+    pub name: Name,
+    /// The replica that it is for, from 0.
+    pub replica: u32,
+    /// For people: `APP/ENV/NAME`, with `.N` for replicas other than the first.
+    pub label: String,
+    /// Its node, which may be gone if the volume is deleted.
+    pub node: NodeId,
+    /// The size that it is to have.
+    pub size: ByteSize,
+    /// What it was first filled with.
+    pub origin: Origin,
+    /// The time of the snapshot or backup that it was filled with, if the log knows it.
+    pub as_of: Option<Timestamp>,
+    /// The backup that it comes from; for a snapshot, the last proven one before that.
+    pub source: Option<Backup>,
+    /// The volumes whose `source` is one of its backups.
+    heirs: Vec<VolumeId>,
+    /// The time of the newest backup that was ever proven.
+    best_proven: Option<Timestamp>,
+    /// What is wanted of it.
+    pub desired: DesiredVolume,
+    /// It is being restored, and takes the name of `replaces` when it is ready.
+    pub is_pending: bool,
+    /// When it was first reported ready.
+    pub ready: Option<Timestamp>,
+    /// What its agent reported.
+    pub report: VolumeReport,
+    /// Tasks without a result, by their numbers.
+    pub tasks: BTreeMap<u64, Task>,
+    /// The highest number of a task so far.
+    pub last_task: u64,
+    /// The requests that asked for the newest tasks.
+    pub(super) asked: BTreeMap<u64, RequestId>,
+    /// The instances that have it and have not stopped, oldest first.
+    pub instances: Vec<InstanceId>,
+    /// The one of them that may run.
+    pub(super) writer: Option<InstanceId>,
+    /// When its last instance stopped.
+    pub detached: Option<Timestamp>,
+    /// Since when its node is offline.
+    pub offline: Option<Timestamp>,
+    /// The volume whose name it took, or takes when it is ready.
+    pub replaces: Option<VolumeId>,
+    /// Its restore was confirmed with the word that the node of `replaces` is off.
+    pub(super) is_declared_off: bool,
+    /// The volume that took its name.
+    pub replaced_by: Option<VolumeId>,
+    /// When it was created.
+    pub created: Timestamp,
+    /// The request that created it.
+    pub request: Option<RequestId>,
+    /// When it was first fenced or deleted.
+    pub ended: Option<Timestamp>,
+    /// How its snapshots are made, by the last serving release that declared it.
+    pub snapshot: SnapshotPolicy,
+    /// When it is backed up, by that release.
+    pub backup: Option<BackupPolicy>,
+    /// Since when it has a backup policy.
+    pub(super) scheduled: Timestamp,
+    /// Its alerts that are raised.
+    pub alerts: BTreeMap<Alert, Raised>,
+    /// Events so far.
+    pub sequence: u64,
+}
+
+impl Volume {
+    /// `data` for the first replica, `data.1` for the second.
+    pub fn short_name(&self) -> String {
+        replica_name(&self.name, self.replica)
+    }
+
+    /// Whether it has its name: it is not fenced, deleted, or a restore that waits to replace another.
+    pub fn is_current(&self) -> bool {
+        self.desired == DesiredVolume::Active && !self.is_pending
+    }
+
+    /// Whether it is deleted, and nothing of it is left on its node.
+    pub fn is_gone(&self) -> bool {
+        self.desired == DesiredVolume::Deleted && self.report.condition == Condition::Deleted
+    }
+
+    /// Its newest proven backup; without one of its own, the one that it was restored from, if that was proven.
+    pub fn last_proven(&self) -> Option<&Backup> {
+        self.report.backups.iter().rev().chain(&self.source).find(|backup| backup.proof.is_some())
+    }
+
+    /// Its last proven backup, for a confirmation: the text changes when a proof is lost, and not when one is added.
+    pub(super) fn proof_text(&self) -> String {
+        match self.last_proven().map(|backup| backup.at) {
+            at if at >= self.best_proven => "the newest proven backup".to_owned(),
+            Some(at) => format!("an older backup, of {at}"),
+            None => "no proven backup".to_owned(),
+        }
+    }
+
+    /// The number of the task that a recent request asked for.
+    pub fn task_of(&self, request: RequestId) -> Option<u64> {
+        self.asked.iter().find(|(_, asked)| **asked == request).map(|(number, _)| *number)
+    }
+}
+
+/// An org's backup store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Store {
+    /// A directory, or `s3://BUCKET/PREFIX`.
+    pub url: String,
+    /// Its password and variables, sealed for the org.
+    pub sealed: Sealed,
+    /// Who set it.
+    pub by: Actor,
+    /// When.
+    pub at: Timestamp,
+}
+
+/// All volumes and backup stores.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Volumes {
+    /// Every volume, also deleted ones.
+    pub all: OrdMap<VolumeId, Arc<Volume>>,
+    /// The backup store of each org.
+    pub stores: OrdMap<OrgId, Store>,
+    names: OrdMap<(EnvId, Name, u32), VolumeId>,
+    by_env: OrdSet<(EnvId, VolumeId)>,
+    /// Those that are not gone.
+    by_node: OrdSet<(NodeId, VolumeId)>,
+    by_instance: OrdSet<(InstanceId, VolumeId)>,
+}
+
+/// A volume with its id.
+type Entry<'a> = (VolumeId, &'a Arc<Volume>);
+
+impl Volumes {
+    /// A volume by its id.
+    pub fn get(&self, id: VolumeId) -> Option<&Arc<Volume>> {
+        self.all.get(&id)
+    }
+
+    /// The volume that has this name.
+    pub fn named(&self, env: EnvId, name: &Name, replica: u32) -> Option<Entry<'_>> {
+        let id = *self.names.get(&(env, name.clone(), replica))?;
+        Some((id, self.get(id)?))
+    }
+
+    /// The volumes of an environment, also fenced and deleted ones, in order of id.
+    pub fn of_env(&self, env: EnvId) -> impl Iterator<Item = Entry<'_>> {
+        self.listed(&self.by_env, env)
+    }
+
+    /// The volumes that take room on a node, in order of id. A deleted one does until its agent has removed it.
+    pub fn on_node(&self, node: NodeId) -> impl Iterator<Item = Entry<'_>> {
+        self.listed(&self.by_node, node)
+    }
+
+    /// The volumes that an instance was allocated with, in order of id.
+    pub fn of_instance(&self, instance: InstanceId) -> impl Iterator<Item = Entry<'_>> {
+        self.listed(&self.by_instance, instance)
+    }
+
+    /// The restore that takes a volume's name when it is ready.
+    pub fn replacement(&self, id: VolumeId) -> Option<Entry<'_>> {
+        self.of_env(self.get(id)?.env).find(|(_, other)| other.is_pending && other.replaces == Some(id))
+    }
+
+    /// The volumes in a node's lease that the log does not know there, as after a restore of the log.
+    pub fn unknown(&self, node: NodeId, seen: &NodeVolumes) -> impl Iterator<Item = VolumeId> {
+        seen.usage.keys().copied().filter(move |id| self.get(*id).is_none_or(|volume| volume.node != node))
+    }
+
+    fn listed<'a, K: Copy + Ord>(
+        &'a self,
+        index: &'a OrdSet<(K, VolumeId)>,
+        key: K,
+    ) -> impl Iterator<Item = Entry<'a>> {
+        let range = (key, VolumeId::from_u128(0))..=(key, VolumeId::from_u128(u128::MAX));
+        index.range(range).filter_map(|(_, id)| Some((*id, self.get(*id)?)))
+    }
+
+    /// Keeps the `source` of restored volumes true: that backup may be pruned, or found bad.
+    fn follow_sources(&mut self, owner: VolumeId) {
+        let Some(owner) = self.get(owner).cloned() else { return };
+        for id in &owner.heirs {
+            let Some(heir) = self.edit(*id) else { continue };
+            let same = |source: Backup| owner.report.backups.iter().find(|own| own.id == source.id).cloned();
+            heir.source = heir.source.take().and_then(same);
+        }
+    }
+
+    fn edit(&mut self, id: VolumeId) -> Option<&mut Volume> {
+        self.all.get_mut(&id).map(Arc::make_mut)
+    }
+}
+
+fn ids<'a>(volumes: impl Iterator<Item = Entry<'a>>) -> Vec<VolumeId> {
+    volumes.map(|(id, _)| id).collect()
+}
+
+impl State {
+    /// The one instance that may run with a volume. It stays so until it is released, fails or stops; then the
+    /// oldest live instance that has the volume follows, with the same event.
+    pub fn writer(&self, volume: VolumeId) -> Option<InstanceId> {
+        self.volumes.get(volume)?.writer
+    }
+
+    /// What the serving release declares of a volume; else what the release that is being deployed does.
+    pub fn declared_volume(&self, env: EnvId, name: &Name) -> Option<&manifest::Volume> {
+        let env = self.envs.get(&env)?;
+        let releases = [env.serving, env.rolling].into_iter().filter_map(|deploy| self.release_of(deploy));
+        releases.flat_map(|release| &release.manifest.volumes).find(|declared| declared.name == *name)
+    }
+
+    /// Whether an instance is on an offline node, and a restore that declared that node off has fenced its volume.
+    pub fn is_fenced_off(&self, instance: InstanceId) -> bool {
+        self.volumes.of_instance(instance).any(|(_, volume)| {
+            let by = volume.replaced_by.and_then(|by| self.volumes.get(by));
+            volume.offline.is_some() && by.is_some_and(|by| by.is_declared_off)
+        })
+    }
+
+    /// Whether an alert is raised, of the cluster or of any volume.
+    pub fn is_raised(&self, alert: Alert) -> bool {
+        self.scheduler.alerts.contains_key(&alert)
+            || self.volumes.all.values().any(|volume| volume.alerts.contains_key(&alert))
+    }
+
+    /// Applies an event of volumes. The plan of a node gets a new generation only if it changes.
+    pub(crate) fn apply_volume(&mut self, envelope: &Envelope, event: &VolumeEvent) {
+        if let VolumeEvent::StoreSet { org, url, sealed } = event {
+            let Some(found) = self.orgs.get_mut(org) else { return };
+            found.sequence = envelope.sequence;
+            let store =
+                Store { url: url.clone(), sealed: sealed.clone(), by: envelope.actor, at: envelope.at };
+            self.volumes.stores.insert(*org, store);
+        }
+        let Subject::Volume(id) = event.describe().1 else { return };
+        let before = self.volume_plan(id);
+        self.change_volume(envelope, id, event);
+        let Some(volume) = self.volumes.edit(id) else { return };
+        volume.sequence = envelope.sequence;
+        let (env, node) = (volume.env, volume.node);
+        if volume.is_gone() {
+            self.volumes.by_node.remove(&(node, id));
+        }
+        self.choose_writer(id);
+        if self.volume_plan(id) != before {
+            self.touch_node(envelope, node);
+        }
+        self.touch_env(env, envelope);
+    }
+
+    fn change_volume(&mut self, envelope: &Envelope, id: VolumeId, event: &VolumeEvent) {
+        match (event.clone(), self.volumes.edit(id)) {
+            (VolumeEvent::Created { env, name, replica, node, size, .. }, None) => {
+                let (origin, as_of, source, replaces) = (Origin::Empty, None, None, None);
+                let new = Restored { env, name, replica, node, size, origin, as_of, source, replaces };
+                self.add_volume(envelope, id, new, false);
+            }
+            (VolumeEvent::RestoreStarted { restore, confirmed, .. }, None) => {
+                let is_off = confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
+                // That word says nothing of a node that goes offline only later.
+                let old = restore.replaces.and_then(|old| self.volumes.get(old));
+                let is_off = is_off && old.is_some_and(|old| old.offline.is_some());
+                self.add_volume(envelope, id, *restore, is_off);
+            }
+            (VolumeEvent::Attached { instance, .. }, Some(volume)) => {
+                volume.instances.push(instance);
+                volume.detached = None;
+                let node = volume.node;
+                self.volumes.by_instance.insert((instance, id));
+                if self.instances.contains_key(&instance) {
+                    self.touch_node(envelope, node);
+                }
+            }
+            (VolumeEvent::Queued { instance, predecessors, .. }, Some(_)) => {
+                self.predecessors.insert(instance, predecessors);
+            }
+            (VolumeEvent::Resized { size, .. }, Some(volume)) => volume.size = volume.size.max(size),
+            (VolumeEvent::TaskRequested { number, task, .. }, Some(volume)) => {
+                volume.tasks.insert(number, task);
+                volume.last_task = number;
+                volume.asked.extend(envelope.request.map(|request| (number, request)));
+                if volume.asked.len() > 2 * limits::VOLUME_TASKS {
+                    volume.asked.pop_first();
+                }
+            }
+            (VolumeEvent::Changed { report, change, .. }, Some(volume)) => {
+                volume.note(report, change, envelope.at);
+                volume.best_proven = volume.best_proven.max(volume.last_proven().map(|backup| backup.at));
+                self.volumes.follow_sources(id);
+            }
+            (VolumeEvent::Fenced { by, .. }, Some(volume)) => {
+                volume.replaced_by = Some(by);
+                let key = (volume.env, volume.name.clone(), volume.replica);
+                self.end_volume(envelope, id, DesiredVolume::Fenced);
+                let Some(new) = self.volumes.edit(by) else { return };
+                new.is_pending = false;
+                self.volumes.names.insert(key, by);
+            }
+            (VolumeEvent::Deleted { .. }, Some(_)) => self.end_volume(envelope, id, DesiredVolume::Deleted),
+            (VolumeEvent::AlertRaised { alert, text, .. }, Some(volume)) => {
+                volume.alerts.insert(alert, Raised { at: envelope.at, text });
+            }
+            (VolumeEvent::AlertCleared { alert, .. }, Some(volume)) => drop(volume.alerts.remove(&alert)),
+            _ => {}
+        }
+    }
+
+    fn add_volume(&mut self, envelope: &Envelope, id: VolumeId, new: Restored, is_declared_off: bool) {
+        let Restored { env, name, replica, node, size, origin, as_of, source, replaces } = new;
+        let Some(org) = self.org_of(env) else { return };
+        let declared = self.declared_volume(env, &name).map(|it| (it.snapshot.clone(), it.backup.clone()));
+        let old = replaces.and_then(|old| self.volumes.get(old));
+        let inherited = old.map(|old| (old.snapshot.clone(), old.backup.clone()));
+        let (snapshot, backup) = declared.or(inherited).unwrap_or_default();
+        let has = |it: &Volume, source: &Backup| it.report.backups.iter().any(|own| own.id == source.id);
+        let owner =
+            source.as_ref().and_then(|source| self.volumes.all.iter().find(|(_, it)| has(it, source)));
+        if let Some(owner) = owner.map(|(owner, _)| *owner).and_then(|owner| self.volumes.edit(owner)) {
+            owner.heirs.push(id);
+        }
+        if replaces.is_none() {
+            self.volumes.names.insert((env, name.clone(), replica), id);
+        }
+        let volume = Volume {
+            org,
+            env,
+            label: format!("{}/{}", self.env_label(env), replica_name(&name, replica)),
+            name,
+            replica,
+            node,
+            size,
+            origin,
+            as_of,
+            best_proven: source.as_ref().filter(|it| it.proof.is_some()).map(|it| it.at),
+            source,
+            heirs: Vec::new(),
+            desired: DesiredVolume::Active,
+            is_pending: replaces.is_some(),
+            ready: None,
+            report: VolumeReport::default(),
+            tasks: BTreeMap::new(),
+            last_task: 0,
+            asked: BTreeMap::new(),
+            instances: Vec::new(),
+            writer: None,
+            detached: None,
+            offline: None,
+            replaces,
+            is_declared_off,
+            replaced_by: None,
+            created: envelope.at,
+            request: envelope.request,
+            ended: None,
+            snapshot,
+            backup,
+            scheduled: envelope.at,
+            alerts: BTreeMap::new(),
+            sequence: envelope.sequence,
+        };
+        self.volumes.all.insert(id, Arc::new(volume));
+        self.volumes.by_env.insert((env, id));
+        self.volumes.by_node.insert((node, id));
+    }
+
+    /// Fences or deletes a volume: its name is free, and its tasks are dropped.
+    fn end_volume(&mut self, envelope: &Envelope, id: VolumeId, desired: DesiredVolume) {
+        let Some(volume) = self.volumes.edit(id) else { return };
+        let held = volume.is_current().then(|| (volume.env, volume.name.clone(), volume.replica));
+        (volume.desired, volume.is_pending) = (desired, false);
+        volume.ended.get_or_insert(envelope.at);
+        volume.tasks.clear();
+        if let Some(key) = held {
+            self.volumes.names.remove(&key);
+        }
+    }
+
+    fn choose_writer(&mut self, id: VolumeId) {
+        let Some(volume) = self.volumes.get(id) else { return };
+        let instance = |id: &InstanceId| self.instances.get(id);
+        let keeps = |id: &InstanceId| {
+            instance(id)
+                .is_some_and(|it| it.is_live() || (it.state == InstanceState::Draining && !it.released))
+        };
+        let next = || volume.instances.iter().copied().find(|id| instance(id).is_some_and(|it| it.is_live()));
+        let writer = volume
+            .writer
+            .filter(keeps)
+            .or_else(|| next().filter(|id| self.may_start(*id)))
+            .filter(|_| volume.is_current());
+        if writer != volume.writer
+            && let Some(volume) = self.volumes.edit(id)
+        {
+            volume.writer = writer;
+        }
+    }
+
+    /// Notes what another event means to volumes. Called after the event is applied.
+    pub(crate) fn follow_volumes(&mut self, envelope: &Envelope) {
+        if self.volumes.all.is_empty() {
+            return;
+        }
+        match (&envelope.event, envelope.event.subject()) {
+            (_, Subject::Instance(instance)) => self.follow_instance(envelope, instance),
+            (Event::DeploySucceeded { deploy }, _) => {
+                if let Some(env) = self.deploys.get(deploy).map(|deploy| deploy.env) {
+                    self.take_policies(envelope, env);
+                }
+            }
+            (Event::NodeHealthChanged { node, health }, _) => {
+                for id in ids(self.volumes.on_node(*node)) {
+                    let Some(volume) = self.volumes.edit(id) else { continue };
+                    volume.offline = (*health == NodeHealth::Offline).then_some(envelope.at);
+                    // A node that has returned is not off, whatever was declared before.
+                    let by = volume.replaced_by.or_else(|| self.volumes.replacement(id).map(|(by, _)| by));
+                    if let Some(by) = by.and_then(|by| self.volumes.edit(by)) {
+                        by.is_declared_off &= *health == NodeHealth::Offline;
+                    }
+                }
+            }
+            (Event::NodeRemoved { node, .. }, _) => {
+                for id in ids(self.volumes.on_node(*node)) {
+                    self.end_volume(envelope, id, DesiredVolume::Deleted);
+                    self.volumes.by_node.remove(&(*node, id));
+                    let Some(volume) = self.volumes.edit(id) else { continue };
+                    (volume.report.condition, volume.report.snapshots) = (Condition::Deleted, Vec::new());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Passes the volumes of an instance on, if it has ended. Also called when it is forgotten.
+    pub(crate) fn follow_instance(&mut self, envelope: &Envelope, instance: InstanceId) {
+        let has_stopped = self.instances.get(&instance).is_none_or(|it| !it.holds_memory());
+        for id in ids(self.volumes.of_instance(instance)) {
+            let before = self.writer(id);
+            if has_stopped && let Some(volume) = self.volumes.edit(id) {
+                volume.instances.retain(|other| *other != instance);
+                volume.detached = volume.instances.is_empty().then(|| volume.detached.unwrap_or(envelope.at));
+            }
+            if !self.instances.contains_key(&instance) {
+                self.volumes.by_instance.remove(&(instance, id));
+            }
+            self.choose_writer(id);
+            if let Some(node) = self.volumes.get(id).filter(|it| it.writer != before).map(|it| it.node) {
+                self.touch_node(envelope, node);
+            }
+        }
+    }
+
+    /// Policies follow the release that serves: a deploy that fails prunes no backup. A volume that it does not declare
+    /// keeps what it had.
+    fn take_policies(&mut self, envelope: &Envelope, env: EnvId) {
+        for id in ids(self.volumes.of_env(env).filter(|(_, it)| it.desired == DesiredVolume::Active)) {
+            let declared = self.volumes.get(id).and_then(|volume| self.declared_volume(env, &volume.name));
+            let (Some(declared), Some(volume)) = (declared.cloned(), self.volumes.edit(id)) else { continue };
+            if (&volume.snapshot, &volume.backup) != (&declared.snapshot, &declared.backup) {
+                if volume.backup.is_none() {
+                    volume.scheduled = envelope.at;
+                }
+                (volume.snapshot, volume.backup) = (declared.snapshot, declared.backup);
+                let node = volume.node;
+                self.touch_node(envelope, node);
+            }
+        }
+    }
+}

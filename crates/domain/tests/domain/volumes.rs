@@ -1,0 +1,410 @@
+//! Volumes: their life, the reports of agents, restores, and alerts.
+
+mod reports;
+mod restores;
+pub mod stored;
+
+use crate::world::{World, manifest, name};
+use holdfast_domain::{
+    Alert, Command, Content, DeployCommand, Event, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection,
+    node_plans, plan,
+    volumes::{Rooms, Volume, VolumeCommand, VolumeEvent},
+    webhooks::{Channel, ChannelKind, WebhookCommand},
+};
+use std::{collections::BTreeMap, sync::Arc};
+use types::{
+    ByteSize, Digest, DurationMs, EnvId, NodeId, Timestamp, VolumeId, limits,
+    manifest::{self, BackupPolicy, Manifest},
+    plan::{Change, NodePlan, NodeRole, Reason},
+    volume::{
+        Backup, Condition, DesiredVolume, Failure, NodeVolumes, Proof, Snapshot, Task, TaskResult, Usage,
+        VolumeReport,
+    },
+};
+
+type Outcome = Result<Vec<Event>, Rejection>;
+
+const fn mib(count: u64) -> ByteSize {
+    ByteSize::from_mib(count)
+}
+
+fn backup(nth: u8, at: Timestamp) -> Backup {
+    Backup {
+        id: format!("ab{nth:02x}{}", "0".repeat(60)),
+        repository: "/store/a".into(),
+        at,
+        size: mib(64),
+        added: mib(1),
+        took: DurationMs::from_secs(2),
+        content: Digest::from_sha256([nth; 32]),
+        proof: None,
+    }
+}
+
+fn proven(nth: u8, at: Timestamp) -> Backup {
+    let proof = Proof { at, restored_in: DurationMs::from_secs(41), with_command: false };
+    Backup { proof: Some(proof), ..backup(nth, at) }
+}
+
+fn snapshot(number: u32, at: Timestamp) -> Snapshot {
+    Snapshot { number, at, before_release: None, size: mib(64), pause: DurationMs::from_ms(9) }
+}
+
+fn kinds(events: &[Event]) -> Vec<&'static str> {
+    events.iter().map(Event::kind).collect()
+}
+
+#[track_caller]
+fn refused(outcome: Outcome, words: &str) {
+    let text = outcome.expect_err("refused").to_string();
+    assert!(text.contains(words), "{text}");
+}
+
+fn bare() -> Manifest {
+    manifest("shop", "1", &[("db", 1, 64)], None)
+}
+
+/// One process with the volume `data`, which is backed up each hour.
+fn database() -> Manifest {
+    let every = DurationMs::from_secs(3600);
+    let data = manifest::Volume {
+        name: name("data"),
+        process: name("db"),
+        path: "/data".into(),
+        size: mib(64),
+        backup: Some(BackupPolicy { every, keep: 3, verify_every: None, verify: Vec::new(), rate: None }),
+        owner: None,
+        snapshot: Default::default(),
+    };
+    Manifest { volumes: vec![data], ..bare() }
+}
+
+/// Three nodes with a pool of 1 GiB each, and the database on the first, `home`.
+struct Scene {
+    world: World,
+    env: EnvId,
+    data: VolumeId,
+    home: NodeId,
+    other: NodeId,
+    /// What agents last said.
+    reports: BTreeMap<VolumeId, VolumeReport>,
+    /// How much of each volume is used, in MiB.
+    used: u64,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let mut world = World::new();
+        let [home, other, _] =
+            ["home", "other", "third"].map(|it| world.node(it, &[NodeRole::Agent], mib(512)));
+        world.apply(bare()).expect("accepted");
+        let (org, env) = (world.org, world.env("shop", "prod"));
+        let mut scene = Self {
+            world,
+            env,
+            data: VolumeId::from_u128(0),
+            home,
+            other,
+            reports: BTreeMap::new(),
+            used: 10,
+        };
+        scene.seconds(10);
+        let sealed = vec![1].into();
+        scene.send(VolumeCommand::SetStore { org, url: "/store".into(), sealed }).expect("set");
+        scene.data = scene.create("data", 64, Some(home)).expect("created");
+        scene.ready(scene.data);
+        scene.deploy(database());
+        scene
+    }
+
+    fn lease(&mut self) {
+        self.world.lease_all();
+        for (node, seen) in &mut self.world.observed.nodes {
+            let ready = self.world.state.volumes.on_node(*node).filter(|(_, it)| it.ready.is_some());
+            let ready: BTreeMap<_, _> = ready.map(|(id, it)| (id, it.report.size.bytes() >> 20)).collect();
+            let usage =
+                |size: u64| Usage { used: mib(self.used), free: mib(size - self.used), ..Usage::default() };
+            let volumes = NodeVolumes {
+                room: mib(1024 - ready.values().sum::<u64>()),
+                unsupported: None,
+                usage: ready.into_iter().map(|(id, size)| (id, usage(size))).collect(),
+            };
+            seen.agent.as_mut().expect("an agent").volumes = Some(Arc::new(volumes));
+        }
+    }
+
+    fn seconds(&mut self, count: u32) {
+        for _ in 0..count {
+            self.world.wait(DurationMs::from_secs(1));
+            self.lease();
+            self.world.agents(&mut |_, _| Change::Ready);
+            let alerts = plan::alerts(&self.world.state, &self.world.observed, self.world.now);
+            alerts.into_iter().for_each(|step| drop(self.world.step(step)));
+            self.world.plan();
+        }
+    }
+
+    fn deploy(&mut self, manifest: Manifest) {
+        self.world.apply(manifest).expect("accepted");
+        self.seconds(20);
+        assert!(!self.world.state.envs[&self.env].is_unsettled(), "the deploy succeeds");
+    }
+
+    fn plan(&self, node: NodeId) -> NodePlan {
+        node_plans::node_plan(&self.world.state, "test", node).expect("a node")
+    }
+
+    /// Sends a command. The generation of a node's plan rises exactly when what it is to do changes.
+    fn send(&mut self, command: VolumeCommand) -> Outcome {
+        let before: Vec<NodePlan> = self.world.state.nodes.keys().map(|node| self.plan(*node)).collect();
+        let outcome = self.world.submit(Command::Volume(command));
+        for old in before {
+            let new = self.plan(old.node);
+            let differs =
+                (&old.volumes, &old.instances, &old.remote) != (&new.volumes, &new.instances, &new.remote);
+            assert_eq!(new.generation > old.generation, differs, "{outcome:?}");
+        }
+        outcome
+    }
+
+    fn rooms(&self) -> Rooms {
+        Rooms::of(&self.world.observed)
+    }
+
+    fn volume(&self, id: VolumeId) -> &Volume {
+        &self.world.state.volumes.all[&id]
+    }
+
+    fn create(&mut self, called: &str, size: u64, node: Option<NodeId>) -> Result<VolumeId, Rejection> {
+        let (env, name, size, rooms) = (self.env, name(called), mib(size), self.rooms());
+        match self.send(VolumeCommand::Create { env, name, replica: 0, size, node, rooms })?[0] {
+            Event::Volume(VolumeEvent::Created { volume, .. }) => Ok(volume),
+            ref other => panic!("{other:?}"),
+        }
+    }
+
+    /// The volume's agent changes its record and reports it.
+    fn report(&mut self, volume: VolumeId, change: impl FnOnce(&mut VolumeReport)) -> Vec<&'static str> {
+        let node = self.volume(volume).node;
+        let report = self.reports.entry(volume).or_default();
+        report.sequence += 1;
+        change(report);
+        let report = Box::new(report.clone());
+        kinds(&self.send(VolumeCommand::Report { node, volume, report }).expect("noted"))
+    }
+
+    fn ready(&mut self, volume: VolumeId) -> Vec<&'static str> {
+        let size = self.volume(volume).size;
+        self.report(volume, |report| (report.condition, report.size) = (Condition::Ready, size))
+    }
+
+    /// The database gets one more proven backup, a second later.
+    fn prove(&mut self, nth: u8) -> Backup {
+        self.seconds(1);
+        let made = proven(nth, self.world.now);
+        self.report(self.data, |report| report.backups.push(made.clone()));
+        made
+    }
+
+    fn grow(&mut self, size: u64) -> Outcome {
+        self.send(VolumeCommand::Grow { volume: self.data, size: mib(size), rooms: self.rooms() })
+    }
+
+    fn request(&mut self, task: Task) -> Outcome {
+        self.send(VolumeCommand::Request { volume: self.data, task })
+    }
+
+    fn delete(&mut self, volume: VolumeId, force: bool) -> Outcome {
+        let (shown, confirmed) = (Content::of_volume(&self.world.state, volume), self.world.confirmed(&[]));
+        self.send(VolumeCommand::Delete { volume, force, shown, confirmed })
+    }
+
+    fn power(&mut self, node: NodeId, up: bool) {
+        self.world.machines.get_mut(&node).expect("known").up = up;
+        self.seconds(if up { 10 } else { 60 });
+        assert_eq!(self.world.state.nodes[&node].health == NodeHealth::Reachable, up);
+    }
+
+    fn alerts(&mut self) -> Vec<Alert> {
+        self.seconds(1);
+        self.volume(self.data).alerts.keys().copied().collect()
+    }
+}
+
+#[test]
+fn the_plan_has_the_volume_its_policy_and_its_writer() {
+    let scene = Scene::new();
+    let plan = scene.plan(scene.home);
+    let (volume, (id, instance)) =
+        (&plan.volumes[&scene.data], plan.instances.first_key_value().expect("one"));
+    assert_eq!((&*volume.label, volume.writer, &volume.origin), ("acme/shop/prod/data", Some(*id), &None));
+    assert_eq!(volume.backup, database().volumes[0].backup);
+    assert_eq!((instance.spec.volumes[0].volume, &*instance.spec.volumes[0].path), (scene.data, "/data"));
+}
+
+#[test]
+fn a_new_path_restarts_the_process_and_a_new_size_or_policy_does_not() {
+    let mut scene = Scene::new();
+    let (writer, mut next) = (scene.world.state.writer(scene.data), database());
+    (next.volumes[0].size, next.volumes[0].backup) = (mib(128), None);
+    scene.deploy(next.clone());
+    let planned = scene.plan(scene.home).volumes[&scene.data].clone();
+    assert_eq!((planned.writer, planned.size, planned.backup), (writer, mib(128), None));
+    next.volumes[0].path = "/var/data".into();
+    scene.deploy(next);
+    assert!(scene.world.state.writer(scene.data).is_some_and(|new| Some(new) != writer));
+}
+
+#[test]
+fn a_deploy_that_fails_changes_no_retention() {
+    let mut scene = Scene::new();
+    let mut next = database();
+    next.image.reference.push('1');
+    next.volumes[0].backup.as_mut().expect("a policy").keep = 1;
+    scene.world.apply(next).expect("accepted");
+    scene.seconds(1);
+    let deploy = scene.world.state.envs[&scene.env].rolling.expect("under way");
+    let failure = holdfast_domain::DeployFailure::Deadline { waiting: "an instance".into() };
+    scene.world.ok(Command::Deploy(DeployCommand::Fail { deploy, failure }));
+    scene.seconds(10);
+    assert_eq!(scene.plan(scene.home).volumes[&scene.data].backup, database().volumes[0].backup);
+}
+
+#[test]
+fn room_that_was_promised_is_not_given_twice() {
+    let mut scene = Scene::new();
+    let (home, other) = (scene.home, scene.other);
+    let big = scene.create("big", 900, None).expect("fits");
+    assert_eq!(scene.volume(big).node, home, "beside the other volume of its replica");
+    refused(scene.create("more", 100, Some(home)).map(|_| vec![]), "room for 60Mi of volumes, and 100Mi");
+    scene.grow(124).expect("all that is left");
+    refused(scene.grow(125), "room for 0B");
+    refused(scene.create("huge", 2000, None).map(|_| vec![]), "no node can take a volume of 2000Mi");
+    refused(scene.create("tiny", 1, None).map(|_| vec![]), "a volume has from 16Mi");
+    refused(scene.create("data", 64, Some(other)).map(|_| vec![]), "the name data is taken");
+    let seen = scene.world.observed.nodes.get_mut(&other).and_then(|it| it.agent.as_mut()).expect("seen");
+    seen.pressure = Some(Reason::DiskFull);
+    refused(scene.create("more", 64, Some(other)).map(|_| vec![]), "its disk is nearly full");
+    scene.world.lease(other);
+    refused(scene.create("more", 64, Some(other)).map(|_| vec![]), "too old for volumes");
+}
+
+#[test]
+fn a_volume_never_shrinks() {
+    let mut scene = Scene::new();
+    refused(scene.grow(32), "volume data has 64Mi, of which 10Mi are used, and a volume never shrinks");
+    assert_eq!(scene.grow(64), Ok(vec![]));
+}
+
+#[test]
+fn tasks_are_bounded_and_end_with_their_results() {
+    let mut scene = Scene::new();
+    refused(scene.request(Task::Verify), "has no backup");
+    refused(scene.request(Task::DeleteSnapshot(1)), "snapshot 1 of volume data does not exist");
+    (0..limits::VOLUME_TASKS).for_each(|_| drop(scene.request(Task::Snapshot).expect("waits")));
+    refused(scene.request(Task::Backup), "tasks that wait");
+    let now = scene.world.now;
+    let told = scene.report(scene.data, |report| {
+        report.snapshots.push(snapshot(1, now));
+        report.results.insert(2, TaskResult::Snapshot(1));
+    });
+    assert_eq!(told, ["volume.snapshot_taken", "volume.task_ended"]);
+    let tasks = &scene.plan(scene.home).volumes[&scene.data].tasks;
+    assert!(tasks.contains_key(&1) && !tasks.contains_key(&2));
+    refused(scene.request(Task::Snapshot), "snapshots of one volume");
+    scene.world.state.volumes.stores.clear();
+    refused(scene.request(Task::Backup), "no backup store");
+}
+
+#[test]
+fn a_volume_is_deleted_only_when_detached_and_proven_and_its_backups_stay() {
+    let mut scene = Scene::new();
+    let (data, env, home) = (scene.data, scene.env, scene.home);
+    refused(scene.delete(data, true), "attached to process db");
+    scene.deploy(bare());
+    assert_eq!(scene.plan(home).volumes[&data].desired, DesiredVolume::Active, "detaching deletes nothing");
+    refused(scene.delete(data, false), "has no proven backup");
+    refused(scene.world.delete_env(env), "still has volumes: shop/prod/data");
+    refused(scene.world.delete_app(scene.world.state.envs[&env].app), "still has volumes");
+    let made = scene.prove(1);
+    let loss = holdfast_domain::volumes::deletion(&scene.world.state, data, false).expect("allowed");
+    assert_eq!(loss.from, Some(made.at));
+    scene.power(home, false);
+    scene.delete(data, false).expect("deleted");
+    scene.world.delete_env(env).expect("deleted");
+    scene.power(home, true);
+    assert_eq!(scene.plan(home).volumes[&data].desired, DesiredVolume::Deleted);
+    let removed = VolumeReport { sequence: 1, condition: Condition::Deleted, ..VolumeReport::default() };
+    assert_eq!(scene.report(data, |report| *report = removed), ["volume.removed"]);
+    assert!(scene.plan(home).volumes.is_empty());
+    assert_eq!(scene.volume(data).last_proven(), Some(&made));
+}
+
+#[test]
+fn a_node_with_a_volume_is_not_removed() {
+    let mut scene = Scene::new();
+    scene.power(scene.home, false);
+    scene.world.disable(scene.home).expect("disabled");
+    refused(scene.world.remove(scene.home, &[PARTIAL_VIEW_REMOVES_NOTHING]), "node home still has volumes");
+}
+
+#[test]
+fn nothing_of_volumes_is_written_before_every_member_reads_it() {
+    let mut scene = Scene::new();
+    scene.world.state.format = 4;
+    assert_eq!(scene.create("more", 64, None), Err(Rejection::NotUpgraded));
+    let mut next = database();
+    next.image.reference.push('1');
+    assert_eq!(scene.world.apply(next), Err(Rejection::NotUpgraded));
+    let instance = scene.world.state.writer(scene.data).expect("runs");
+    let waiting = Change::Waiting { reason: Reason::VolumeInUse, detail: String::new() };
+    assert_eq!(scene.world.report(instance, waiting), []);
+}
+
+#[test]
+fn alerts_begin_and_end_with_their_conditions() {
+    let mut scene = Scene::new();
+    let (data, failure) = (scene.data, Some(Failure { at: scene.world.now, error: "no bucket".into() }));
+    assert_eq!(scene.alerts(), []);
+    scene.report(data, |report| report.backup_failure = failure.clone());
+    assert_eq!(scene.alerts(), [Alert::VolumeBackupFailed]);
+    scene.report(data, |report| (report.backup_failure, report.verify_failure) = (None, failure));
+    assert_eq!(scene.alerts(), [Alert::VolumeUnproven]);
+    scene.report(data, |report| report.verify_failure = None);
+    assert_eq!(scene.alerts(), []);
+    // Backups that silently stop.
+    scene.world.wait(DurationMs::from_secs(5 * 3600));
+    assert_eq!(scene.alerts(), [Alert::VolumeUnproven]);
+    scene.prove(1);
+    for (used, alerts) in [(57, &[][..]), (58, &[Alert::VolumeFull]), (57, &[Alert::VolumeFull]), (50, &[])] {
+        scene.used = used;
+        assert_eq!(scene.alerts(), alerts, "{used} of 64");
+    }
+    scene.power(scene.home, false);
+    assert_eq!(scene.alerts(), [Alert::VolumeNodeLost]);
+    scene.power(scene.home, true);
+    scene.report(data, |report| report.condition = Condition::Damaged("bad block".into()));
+    assert_eq!(scene.alerts(), [Alert::VolumeDamaged]);
+    let seen = scene.world.observed.nodes.get_mut(&scene.other).and_then(|it| it.agent.as_mut());
+    seen.expect("seen").pressure = Some(Reason::DiskFull);
+    let steps = plan::alerts(&scene.world.state, &scene.world.observed, scene.world.now);
+    assert_eq!(steps.iter().map(|step| &*step.why).collect::<Vec<_>>(), ["disk.pressure"]);
+}
+
+#[test]
+fn the_alert_of_one_volume_does_not_hide_that_of_another() {
+    let mut scene = Scene::new();
+    scene.world.ok(Command::Webhook(WebhookCommand::CreateChannel {
+        org: scene.world.org,
+        name: name("ops"),
+        url: "https://hooks.example/…".into(),
+        alerts: vec!["volume.damaged".into()],
+        channel: Channel { kind: ChannelKind::Slack, target: vec![1].into() },
+    }));
+    let more = scene.create("more", 64, None).expect("created");
+    for volume in [scene.data, more] {
+        scene.report(volume, |report| report.condition = Condition::Damaged("bad block".into()));
+        scene.seconds(3);
+    }
+    assert_eq!(scene.world.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>(), 2);
+}
