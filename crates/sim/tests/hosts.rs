@@ -3,8 +3,8 @@
 use holdfast_sim::{
     hosts::{Mistake, Round, Tally, hosts_round},
     invariants::{
-        converges, memory_is_never_oversubscribed, partial_view_removes_nothing, route_is_never_crossed,
-        unique_runs_once,
+        converges, memory_is_never_oversubscribed, one_writer, partial_view_removes_nothing,
+        route_is_never_crossed, unique_runs_once,
     },
 };
 
@@ -58,4 +58,14 @@ fn a_unique_instance_that_is_replaced_without_confirmation_is_noticed() {
 #[test]
 fn a_returning_host_that_keeps_its_old_plan_is_noticed() {
     noticed(Mistake::ReturnIgnored, converges::NAME);
+}
+
+#[test]
+fn a_volume_that_is_restored_without_confirmation_is_noticed() {
+    noticed(Mistake::RestoredWhenOffline, one_writer::NAME);
+}
+
+#[test]
+fn a_volume_that_is_created_empty_again_is_noticed() {
+    noticed(Mistake::RecreatedWhenOffline, one_writer::NAME);
 }

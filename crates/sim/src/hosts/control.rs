@@ -1,16 +1,17 @@
 //! The control plane of a round: production decisions and planners over a log in memory, and the deliberate mistakes.
 
-use super::{Mistake, Tally};
+use super::{Mistake, Tally, machine::Machine};
 use crate::invariants::partial_view_removes_nothing::Heard;
 use domain::{
     Actor, Alert, Command, Confirmation, Confirmed, Content, Context, Envelope, Event, InstanceCommand,
     NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, State,
     plan::{self, Observed, RoleStatus, Step},
+    volumes::VolumeEvent,
 };
 use rt::{Random, SimRandom};
-use std::{collections::BTreeSet, fmt::Display, net::Ipv6Addr};
+use std::{collections::BTreeSet, fmt::Display, net::Ipv6Addr, sync::Arc};
 use types::{
-    DurationMs, Epoch, Generation, InstanceId, NodeId, Timestamp,
+    DurationMs, Epoch, Generation, InstanceId, NodeId, Timestamp, VolumeId,
     plan::{Change, NodeRole, Transition},
 };
 
@@ -26,6 +27,8 @@ pub(super) struct Control {
     pub unique: BTreeSet<InstanceId>,
     /// Nodes that an operator rightly confirmed as off, until they return.
     pub confirmed: BTreeSet<NodeId>,
+    /// Volumes that an operator restored with the true word that their node is off, until it returns.
+    pub declared_off: BTreeSet<VolumeId>,
     /// Instances that were given up on such nodes.
     pub written_off: BTreeSet<InstanceId>,
     /// Nodes that were ever offline.
@@ -47,6 +50,7 @@ impl Control {
             heard: Heard::new(START, lease),
             unique: BTreeSet::new(),
             confirmed: BTreeSet::new(),
+            declared_off: BTreeSet::new(),
             written_off: BTreeSet::new(),
             were_offline: BTreeSet::new(),
             mistake,
@@ -75,11 +79,12 @@ impl Control {
         }
     }
 
-    pub fn renew(&mut self, node: NodeId, role: NodeRole, generation: Generation) {
+    pub fn renew(&mut self, machine: &Machine, role: NodeRole, generation: Generation) {
+        let (node, volumes) = (machine.id, (role == NodeRole::Agent).then(|| Arc::new(machine.room())));
         self.heard.last.insert((node, role), self.now);
         let status = self.observed.nodes.entry(node).or_default();
         let of_role = if role == NodeRole::Agent { &mut status.agent } else { &mut status.edge };
-        *of_role = Some(RoleStatus { last: self.now, generation, ..RoleStatus::default() });
+        *of_role = Some(RoleStatus { last: self.now, generation, volumes, ..RoleStatus::default() });
     }
 
     /// One pass of all planners.
@@ -109,6 +114,8 @@ impl Control {
             self.state.apply(&envelope);
             self.note(&envelope.event);
         }
+        self.tally.handovers +=
+            u64::from(matches!(command, Command::Instance(InstanceCommand::HandOver { .. })));
         events.iter().for_each(|event| self.overreact(event));
         Ok(events)
     }
@@ -148,6 +155,16 @@ impl Control {
             }
             Event::NodeHealthChanged { node, .. } => {
                 self.confirmed.remove(node);
+                self.declared_off.retain(|volume| self.state.volumes.all[volume].node != *node);
+            }
+            Event::Volume(VolumeEvent::Created { .. }) => tally.volumes_created += 1,
+            Event::Volume(VolumeEvent::Resized { .. }) => tally.volumes_grown += 1,
+            Event::Volume(VolumeEvent::Fenced { volume, .. }) => {
+                tally.volumes_fenced += 1;
+                if self.declared_off.contains(volume) {
+                    tally.volumes_fenced_off += 1;
+                    self.written_off.extend(&self.state.volumes.all[volume].instances);
+                }
             }
             Event::InstanceLost { .. } => tally.instances_lost += 1,
             Event::DeploySucceeded { .. } => tally.deploys_succeeded += 1,
@@ -176,6 +193,19 @@ impl Control {
                 Some(Mistake::OfflineIsLost),
                 Event::NodeHealthChanged { node, health: NodeHealth::Offline },
             ) => self.confirm_lost(*node),
+            (
+                Some(mistake @ (Mistake::RestoredWhenOffline | Mistake::RecreatedWhenOffline)),
+                Event::NodeHealthChanged { node, health: NodeHealth::Offline },
+            ) => {
+                let state = self.state.clone();
+                for (id, volume) in state.volumes.on_node(*node).filter(|(_, it)| it.is_current()) {
+                    match mistake {
+                        Mistake::RecreatedWhenOffline => self.delete_volume(id),
+                        _ => _ = state.nodes.keys().find(|to| self.restore(volume, **to).is_ok()),
+                    }
+                }
+                return;
+            }
             (Some(Mistake::FreedWhenReleased), &Event::InstanceReleased { instance, .. }) => {
                 let found = &self.state.instances[&instance];
                 let (sequence, change) = (found.report + 1, Change::Stopped);

@@ -96,12 +96,15 @@ impl World {
         dead
     }
 
-    /// Confirms the loss of a dead machine if the cluster may wait for that: it has an edge, or a process that is or may
-    /// become unique. All else has to be replaced without an operator.
+    /// Confirms the loss of a dead machine if the cluster may wait for that: it has an edge, an instance with volumes,
+    /// or a process that is or may become unique. All else has to be replaced without an operator.
     pub(super) fn confirm_if_needed(&mut self, place: usize) {
         let (machine, control) = (&self.machines[place], &mut self.control);
         let is_needed = machine.roles.contains(&NodeRole::Edge)
-            || control.state.instances_on(machine.id).any(|(_, found)| found.process.as_str() == "db");
+            || control
+                .state
+                .instances_on(machine.id)
+                .any(|(id, found)| found.process.as_str() == "db" || control.state.replica_of(id).is_some());
         if is_needed && control.has_leader() && !control.confirmed.contains(&machine.id) {
             let command = control.confirm_lost(machine.id);
             if control.submit(&command).is_ok() {

@@ -1,9 +1,10 @@
 //! A simulated host: an agent and an edge that do what their stored plans say, with or without a control plane.
 
+use super::volumes::Disk;
 use rt::SimRandom;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp,
+    ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp, VolumeId,
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},
 };
 
@@ -31,6 +32,10 @@ pub(crate) struct Machine {
     pub routes: EdgePlan,
     /// What really runs.
     pub processes: BTreeMap<InstanceId, Process>,
+    /// Its volumes.
+    pub disks: BTreeMap<VolumeId, Disk>,
+    /// What it has reported that instances wait for.
+    waits: BTreeMap<InstanceId, Reason>,
     /// Reports that are not acknowledged. Like the two fields below, they survive a loss of power.
     pub outbox: Vec<Transition>,
     sequences: BTreeMap<InstanceId, u64>,
@@ -76,6 +81,8 @@ impl Machine {
             earlier_plan: None,
             routes: EdgePlan::default(),
             processes: BTreeMap::new(),
+            disks: BTreeMap::new(),
+            waits: BTreeMap::new(),
             outbox: Vec::new(),
             sequences: BTreeMap::new(),
             collected: BTreeSet::new(),
@@ -94,6 +101,7 @@ impl Machine {
     pub(super) fn lose_power(&mut self, until: Timestamp) {
         self.off_until = until;
         self.processes.clear();
+        self.waits.clear();
     }
 
     /// Ends a ready process by itself. Returns whether there was one.
@@ -107,6 +115,7 @@ impl Machine {
 
     /// Brings each instance one step closer to the stored plan. Returns those that it started.
     pub(super) fn supervise(&mut self, now: Timestamp, random: &SimRandom) -> Vec<InstanceId> {
+        self.tend_volumes(random);
         let Some(plan) = &self.plan else { return Vec::new() };
         let (mut started, mut changes) = (Vec::new(), Vec::new());
         for (id, wanted) in &plan.instances {
@@ -115,6 +124,15 @@ impl Machine {
             }
             if wanted.desired == Desired::Stopped {
                 changes.extend([(*id, Change::Stopped), (*id, Change::Collected)]);
+                continue;
+            }
+            if let Some(reason) = self.volume_wait(*id, &wanted.spec) {
+                if self.waits.insert(*id, reason) != Some(reason) {
+                    changes.extend([
+                        (*id, Change::Preparing),
+                        (*id, Change::Waiting { reason, detail: String::new() }),
+                    ]);
+                }
                 continue;
             }
             let stage = Stage::Booting { until: soon(now, 3, random) };

@@ -15,6 +15,7 @@
 mod control;
 mod faults;
 pub(crate) mod machine;
+mod volumes;
 mod workload;
 mod world;
 
@@ -43,6 +44,10 @@ pub enum Mistake {
     OfflineIsLost,
     /// A node that returns gets no new plan.
     ReturnIgnored,
+    /// The volumes of a node whose lease is over are restored elsewhere, as if it were switched off.
+    RestoredWhenOffline,
+    /// A volume that no instance has is forgotten when its node goes offline, and so created again.
+    RecreatedWhenOffline,
 }
 
 tally! {
@@ -72,6 +77,14 @@ tally! {
     /// Of these, of a unique process.
     unique_placed,
     instances_lost,
+    volumes_created,
+    volumes_grown,
+    /// Instances that were stopped for a successor that was prepared.
+    handovers,
+    /// Volumes that a restore replaced.
+    volumes_fenced,
+    /// Of these, on a node that was declared off.
+    volumes_fenced_off,
     /// Steps that were refused because the state had changed since they were planned.
     steps_refused,
     events,

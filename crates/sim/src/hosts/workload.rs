@@ -1,11 +1,15 @@
-//! What operators do in a round: they add hosts, deploy, scale, delete, drain, and confirm losses.
+//! What operators do in a round: they add hosts, deploy, scale, delete, drain, restore, and confirm losses.
 
 use super::{
     machine::{BROKEN, Machine},
+    volumes::declare,
     world::World,
 };
 use crate::workload::{begin, token};
-use domain::{Addressing, AppCommand, Command, Content, DeployCommand, Event, NodeCommand, Ports};
+use domain::{
+    Addressing, AppCommand, Command, Content, DeployCommand, Event, NodeCommand, Ports,
+    volumes::VolumeCommand,
+};
 use rt::SimRandom;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
@@ -19,7 +23,7 @@ use types::{
 
 const APPS: [&str; 3] = ["shop", "blog", "mail"];
 
-fn name(text: &str) -> Name {
+pub(super) fn name(text: &str) -> Name {
     text.parse().expect("a plain word is a name")
 }
 
@@ -27,7 +31,7 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
     pairs.iter().map(|(key, value)| (name(key), value.parse().expect("a plain word is a value"))).collect()
 }
 
-fn pick<T>(items: impl IntoIterator<Item = T>, random: &SimRandom) -> Option<T> {
+pub(super) fn pick<T>(items: impl IntoIterator<Item = T>, random: &SimRandom) -> Option<T> {
     let mut items: Vec<T> = items.into_iter().collect();
     (!items.is_empty()).then(|| items.swap_remove(random.below(items.len() as u64) as usize))
 }
@@ -36,6 +40,10 @@ impl World {
     /// Begins the log, enrols two to six agents and some edges, and deploys every app.
     pub(super) fn install(&mut self) {
         self.control.submit(&begin(&self.random)).expect("the log is empty");
+        let (org, sealed) =
+            (*self.control.state.orgs.keys().next().expect("the log has begun"), vec![1].into());
+        let store = VolumeCommand::SetStore { org, url: "/store".to_owned(), sealed };
+        self.control.submit(&Command::Volume(store)).expect("the URL is valid");
         for place in 0..2 + self.random.below(5) {
             let has_edge = place == 0 || self.random.percent(50);
             let roles = &[NodeRole::Agent, NodeRole::Edge][..1 + usize::from(has_edge)];
@@ -73,11 +81,12 @@ impl World {
 
     /// One command of an operator.
     pub(super) fn operate(&mut self) {
-        let chosen = match self.random.below(10) {
+        let chosen = match self.random.below(if self.has_volumes { 13 } else { 10 }) {
             0..3 => pick(APPS, &self.random).map(|app| self.apply(app)),
             3..5 => self.change_environment(),
             5..7 => self.change_node(),
-            _ => return self.confirm_loss(),
+            7..10 => return self.confirm_loss(),
+            _ => return self.restore_any(),
         };
         if let Some((what, command)) = chosen {
             self.ask(&what, &command);
@@ -131,7 +140,12 @@ impl World {
         let ports = Ports::known(state, &self.control.observed);
         let (verb, command) = match random.below(7) {
             0..3 => {
-                let replicas = random.below(3) as u32;
+                // A broken release is deployed with success while it has no instance. It would never get a ready one.
+                let mut releases = [state.envs[&env].serving, state.envs[&env].rolling]
+                    .into_iter()
+                    .filter_map(|it| state.release_of(it));
+                let is_broken = releases.any(|release| release.image.reference.ends_with(BROKEN));
+                let replicas = if is_broken { 0 } else { random.below(3) as u32 };
                 let scale = DeployCommand::Scale { env, process: name("web"), replicas };
                 (format!("scale web={replicas}"), scale)
             }
@@ -147,7 +161,11 @@ impl World {
     }
 
     fn apply(&self, app: &str) -> (String, Command) {
-        let (state, manifest) = (&self.control.state, manifest(app, &self.random));
+        let (state, mut manifest) = (&self.control.state, manifest(app, &self.random));
+        // An environment with volumes cannot be deleted, so one app has none.
+        if self.has_volumes && app != APPS[0] {
+            declare(&mut manifest, &self.random);
+        }
         let reference = manifest.image.reference.clone();
         let mut digest = [0; 32];
         digest[..reference.len()].copy_from_slice(reference.as_bytes());
@@ -160,10 +178,9 @@ impl World {
                     ("apart", *one_per_host),
                     ("spare", *spare_host),
                 ];
-                format!(
-                    " {name}={replicas}{:?}",
-                    Vec::from_iter(rules.iter().filter(|it| it.1).map(|it| it.0))
-                )
+                let rules =
+                    rules.into_iter().chain(manifest.volumes_of(name).map(|it| (it.name.as_str(), true)));
+                format!(" {name}={replicas}{:?}", Vec::from_iter(rules.filter(|it| it.1).map(|it| it.0)))
             });
         let what =
             format!("apply {reference} {:?}{}", manifest.deploy.strategy, processes.collect::<String>());

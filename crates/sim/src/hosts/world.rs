@@ -8,11 +8,15 @@ use super::{
 use crate::{
     Violation,
     invariants::{
-        converges, memory_is_never_oversubscribed, partial_view_removes_nothing, route_is_never_crossed,
-        unique_runs_once,
+        converges, memory_is_never_oversubscribed, one_writer, partial_view_removes_nothing,
+        route_is_never_crossed, unique_runs_once,
     },
 };
-use domain::{Command, InstanceCommand, node_plans, plan::Step};
+use domain::{
+    Command, InstanceCommand, node_plans,
+    plan::{self, Step},
+    volumes::VolumeCommand,
+};
 use rt::SimRandom;
 use types::{
     Generation,
@@ -28,6 +32,8 @@ pub(super) struct World {
     pub control: Control,
     pub machines: Vec<Machine>,
     pub random: SimRandom,
+    /// Whether apps of this round have volumes.
+    pub has_volumes: bool,
     /// Steps that were planned and are decided only after the next reports and commands.
     pub pending: Vec<Step>,
 }
@@ -35,7 +41,13 @@ pub(super) struct World {
 impl World {
     pub fn new(seed: u64, mistake: Option<Mistake>) -> Self {
         let random = SimRandom::new(seed);
-        Self { control: Control::new(&random, mistake), machines: Vec::new(), random, pending: Vec::new() }
+        Self {
+            control: Control::new(&random, mistake),
+            machines: Vec::new(),
+            has_volumes: random.percent(60),
+            random,
+            pending: Vec::new(),
+        }
     }
 
     pub fn run(&mut self) -> Result<(), Violation> {
@@ -57,6 +69,7 @@ impl World {
             let is_busy = self.tick()?;
             dead.into_iter().for_each(|place| self.confirm_if_needed(place));
             let dead = dead.map(|place| self.machines[place].id);
+            self.restore_if_needed(dead);
             let result = converges::check(&self.control.state, &self.machines, dead, LOG);
             match result {
                 Ok(()) if !is_busy => return Ok(()),
@@ -80,6 +93,7 @@ impl World {
         let Control { state, unique, written_off, .. } = &self.control;
         route_is_never_crossed::check(&self.machines)?;
         memory_is_never_oversubscribed::check(state, &self.machines)?;
+        one_writer::check(&self.machines, written_off)?;
         unique_runs_once::check(&self.machines, unique, written_off)?;
         Ok(is_busy)
     }
@@ -123,6 +137,13 @@ impl World {
             Command::Instance(InstanceCommand::Allocate { env, process, node, .. }) => {
                 return format!("place {process} of {env} on {}", state.nodes[node].name);
             }
+            Command::Instance(InstanceCommand::AllocateReplica { env, process, replica, node, .. }) => {
+                return format!("place {process}.{replica} of {env} on {}", state.nodes[node].name);
+            }
+            Command::Volume(VolumeCommand::Grow { volume, .. }) => {
+                return format!("grow {}", state.volumes.all[volume].label);
+            }
+            Command::Instance(InstanceCommand::HandOver { instance }) => ("hand over to", instance),
             Command::Instance(InstanceCommand::Drain { instance }) => ("drain", instance),
             Command::Instance(InstanceCommand::Release { instance, .. }) => ("release", instance),
             Command::Instance(InstanceCommand::Lose { instance }) => ("give up", instance),
@@ -139,6 +160,11 @@ impl World {
         for (id, it) in &state.instances {
             let node = &state.nodes[&it.node].name;
             self.control.tell(format_args!("{id}: {} of {} on {node} is {:?}", it.process, it.env, it.state));
+        }
+        for env in state.envs.keys() {
+            for line in plan::explain(&state, *env, &self.control.observed, self.control.now) {
+                self.control.tell(format_args!("{env} {}: {}: {}", line.subject, line.actual, line.why));
+            }
         }
     }
 
@@ -173,10 +199,15 @@ impl World {
                 NodeRole::Agent => machine.plan.as_ref().map_or(Generation::ZERO, |plan| plan.generation),
                 NodeRole::Edge => machine.routes.generation,
             };
-            control.renew(machine.id, role, generation);
+            control.renew(machine, role, generation);
             machine.links.insert(role, Link { renews: now.plus(limits::LEASE_RENEW), ..link });
         }
         let is_known = control.heard.last.contains_key(&(machine.id, role));
+        if role == NodeRole::Agent && is_known {
+            for report in machine.volume_reports(|| hears && random.percent(90)) {
+                control.submit(&report).expect("reports are never refused");
+            }
+        }
         if role == NodeRole::Agent && is_known && !machine.outbox.is_empty() && random.percent(80) {
             let report = InstanceCommand::Report { node: machine.id, transitions: machine.outbox.clone() };
             control.submit(&Command::Instance(report)).expect("reports are never refused");

@@ -15,6 +15,7 @@ pub mod linearizable;
 pub mod memory_is_never_oversubscribed;
 pub mod no_confirmation_no_act;
 pub mod one_authority;
+pub mod one_writer;
 pub mod partial_view_removes_nothing;
 pub mod promotion_is_atomic;
 pub mod request_runs_once;

@@ -1,0 +1,189 @@
+//! Volumes in a round: what agents do with them, what manifests declare, and when operators restore them.
+
+use super::{
+    machine::Machine,
+    workload::{name, pick},
+    world::World,
+};
+use domain::{
+    Command, Content, Rejection,
+    volumes::{Restore, Rooms, Source, Volume, VolumeCommand, room},
+};
+use rt::SimRandom;
+use std::collections::BTreeMap;
+use types::{
+    ByteSize, InstanceId, NodeId, VolumeId,
+    manifest::{self, Manifest},
+    plan::{InstanceSpec, Reason},
+    volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumeReport},
+};
+
+/// The most memory of an instance, and the most that the volumes of one replica take.
+const LARGEST: ByteSize = ByteSize::from_mib(256);
+
+/// A volume on a machine. It survives a loss of power.
+#[derive(Debug)]
+pub(crate) struct Disk {
+    pub label: String,
+    pub origin: Origin,
+    /// Some plan said so.
+    pub is_fenced: bool,
+    report: VolumeReport,
+    is_reported: bool,
+}
+
+impl Machine {
+    /// Creates, grows and fences volumes as the stored plan says, each sooner or later.
+    pub(super) fn tend_volumes(&mut self, random: &SimRandom) {
+        for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.volumes) {
+            if let Some(origin) =
+                wanted.origin.clone().filter(|_| !self.disks.contains_key(id) && random.percent(30))
+            {
+                let report = VolumeReport { condition: Condition::Ready, ..VolumeReport::default() };
+                let label = wanted.label.clone();
+                self.disks.insert(*id, Disk { label, origin, is_fenced: false, report, is_reported: false });
+            }
+            let Some(disk) = self.disks.get_mut(id) else { continue };
+            disk.is_fenced |= wanted.desired != DesiredVolume::Active;
+            if disk.report.size < wanted.size {
+                (disk.report.size, disk.is_reported) = (wanted.size, false);
+                disk.report.sequence += 1;
+            }
+        }
+    }
+
+    /// Why an instance does not start yet. It trusts the plan's `writer`, also of a volume that was fenced.
+    pub(super) fn volume_wait(&self, id: InstanceId, spec: &InstanceSpec) -> Option<Reason> {
+        let planned = &self.plan.as_ref()?.volumes;
+        let is_held =
+            |volume| self.processes.values().flat_map(|it| &it.spec.volumes).any(|it| it.volume == volume);
+        let mut volumes = spec.volumes.iter().map(|mount| mount.volume);
+        if volumes.clone().any(|volume| !self.disks.contains_key(&volume)) {
+            return Some(Reason::VolumeUnavailable);
+        }
+        volumes
+            .any(|volume| planned[&volume].writer != Some(id) || is_held(volume))
+            .then_some(Reason::VolumeInUse)
+    }
+
+    /// What its lease says of volumes. Its pool is twice as large as its memory.
+    pub(super) fn room(&self) -> NodeVolumes {
+        let taken: u64 = self.disks.values().map(|disk| disk.report.size.bytes()).sum();
+        NodeVolumes {
+            room: ByteSize::from_bytes((2 * self.memory.bytes()).saturating_sub(taken)),
+            unsupported: None,
+            usage: self.disks.keys().map(|id| (*id, Usage::default())).collect(),
+        }
+    }
+
+    /// The reports that are not acknowledged. Without an answer they are sent again.
+    pub(super) fn volume_reports(&mut self, is_answered: impl Fn() -> bool) -> Vec<Command> {
+        let new = self.disks.iter_mut().filter(|(_, disk)| !disk.is_reported);
+        let report = |(volume, disk): (&VolumeId, &mut Disk)| {
+            disk.is_reported = is_answered();
+            let report = Box::new(disk.report.clone());
+            Command::Volume(VolumeCommand::Report { node: self.id, volume: *volume, report })
+        };
+        new.map(report).collect()
+    }
+}
+
+/// Gives a manifest up to two volumes. From release to release they come, go, grow, and change their process.
+pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {
+    for (text, percent) in [("data", 80), ("wal", 25)] {
+        let is_db = manifest.processes.contains_key("db") && random.percent(70);
+        manifest.volumes.extend(random.percent(percent).then(|| manifest::Volume {
+            name: name(text),
+            process: name(if is_db { "db" } else { "web" }),
+            path: format!("/{text}"),
+            size: ByteSize::from_mib(64 * (1 + random.below(2))),
+            backup: None,
+            owner: None,
+            snapshot: Default::default(),
+        }));
+    }
+}
+
+impl super::control::Control {
+    /// Restores a volume on a node, and declares its own node off if that is offline.
+    pub fn restore(&mut self, volume: &Volume, to: NodeId) -> Result<(), Rejection> {
+        let from = Source::Repository { url: "/store/repository".to_owned(), id: None, cluster: None };
+        let (env, name, replica) = (volume.env, volume.name.clone(), volume.replica);
+        let restore = Restore { env, name, replica, of: None, from, to: Some(to), size: None };
+        let (rooms, mut confirmed) = (Rooms::of(&self.observed), self.confirmation());
+        let planned = restore.plan(&self.state, &rooms)?;
+        confirmed.acknowledged.retain(|_| planned.must_declare_off);
+        self.submit(&Command::Volume(VolumeCommand::Restore {
+            restore,
+            rooms,
+            shown: planned.content,
+            confirmed,
+        }))?;
+        let to = self.state.nodes[&to].name.clone();
+        self.tell(format_args!("restore {} --to {to}", volume.label));
+        Ok(())
+    }
+
+    /// Deletes a volume or abandons a restore, if that is allowed.
+    pub fn delete_volume(&mut self, volume: VolumeId) {
+        let (shown, confirmed) = (Content::of_volume(&self.state, volume), self.confirmation());
+        if self
+            .submit(&Command::Volume(VolumeCommand::Delete { volume, force: true, shown, confirmed }))
+            .is_ok()
+        {
+            self.tell(format_args!("delete {volume}"));
+        }
+    }
+}
+
+impl World {
+    /// An operator restores some volume somewhere, and declares a node off only if it is.
+    pub(super) fn restore_any(&mut self) {
+        let state = self.control.state.clone();
+        let is_off = |node| self.machines.iter().any(|it| it.id == node && !it.is_on(self.control.now));
+        let current = state.volumes.all.iter().filter(|(_, it)| it.is_current());
+        let (lost, others): (Vec<_>, Vec<_>) = current.partition(|(_, it)| it.offline.is_some());
+        let lost = pick(lost.into_iter().filter(|(_, it)| is_off(it.node)), &self.random);
+        let chosen = lost.or_else(|| pick(others, &self.random).filter(|_| self.random.percent(40)));
+        let Some(((id, volume), to)) = chosen.zip(pick(state.nodes.keys(), &self.random)) else { return };
+        if self.control.restore(volume, *to).is_ok() && volume.offline.is_some() {
+            self.control.declared_off.insert(*id);
+        }
+    }
+
+    /// After the repair, an operator moves to the last host, which is large, the volumes of each replica that cannot
+    /// run where they are: their host is dead or full, or they are on different hosts.
+    pub(super) fn restore_if_needed(&mut self, dead: Option<NodeId>) {
+        let (state, to) = (self.control.state.clone(), self.machines[self.machines.len() - 1].id);
+        if !self.control.has_leader() {
+            return;
+        }
+        let mut replicas = BTreeMap::<_, Vec<_>>::new();
+        for (id, volume) in &state.volumes.all {
+            if volume.is_pending && Some(volume.node) == dead {
+                self.control.delete_volume(*id);
+            } else if volume.is_current() {
+                replicas.entry((volume.env, volume.replica)).or_default().push((*id, volume));
+            }
+        }
+        for volumes in replicas.into_values() {
+            let is_stuck = |(_, it): &(VolumeId, &std::sync::Arc<Volume>)| {
+                let machine =
+                    self.machines.iter().find(|machine| machine.id == it.node).expect("none is removed");
+                let is_full =
+                    state.nodes[&it.node].free().min(room(&state, it.node, &machine.room())) < LARGEST;
+                Some(it.node) == dead || it.node != volumes[0].1.node || (is_full && it.instances.is_empty())
+            };
+            if !volumes.iter().any(is_stuck) {
+                continue;
+            }
+            for (id, volume) in volumes.iter().filter(|(_, it)| it.node != to) {
+                let is_dead = Some(volume.node) == dead;
+                if volume.offline.is_some() == is_dead && self.control.restore(volume, to).is_ok() && is_dead
+                {
+                    self.control.declared_off.insert(*id);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! `one_writer`: of all volumes that ever had one name, at most one is written to, by one process.
+//!
+//! - A host whose plan says that a volume is fenced starts no writer of it, ever.
+//! - A name gets an empty volume once: after that, only restores make volumes for it.
+//!
+//! One exception is the operator's: a host that was declared off and is switched on again starts what its stored plan
+//! says, until it gets a new one. It writes to a fenced volume then, which no other instance has.
+
+use crate::{
+    Violation,
+    hosts::machine::{Machine, Stage},
+};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{InstanceId, volume::Origin};
+
+/// The invariant's name.
+pub const NAME: &str = "one_writer";
+
+/// Checks what really runs and what is on the disks, whatever the control plane believes.
+pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) -> Result<(), Violation> {
+    let broken = |what: String| Err(Violation::new(NAME, what));
+    let (mut by_name, mut by_id, mut empty) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    for Machine { name: host, processes, disks, .. } in machines {
+        for (id, disk) in disks.iter().filter(|(_, disk)| disk.origin == Origin::Empty) {
+            if let Some(other) = empty.insert(&disk.label, id) {
+                return broken(format!("{} was created empty as {other} and as {id}", disk.label));
+            }
+        }
+        for (id, process) in processes {
+            for mount in &process.spec.volumes {
+                let Some(disk) = disks.get(&mount.volume) else {
+                    return broken(format!("{id} runs on {host}, which does not have {}", mount.volume));
+                };
+                if disk.is_fenced && !matches!(process.stage, Stage::Stopping { .. }) {
+                    return broken(format!("{id} writes to {} on {host}, which is fenced", disk.label));
+                }
+                let namesake = (!written_off.contains(id)).then(|| by_name.insert(&disk.label, (id, host)));
+                if let Some((other, there)) = by_id.insert(mount.volume, (id, host)).or(namesake.flatten()) {
+                    return broken(format!("{other} on {there} and {id} on {host} write to {}", disk.label));
+                }
+            }
+        }
+    }
+    Ok(())
+}
