@@ -35,11 +35,24 @@ const STRINGS: &[&str] = &[
     "Stages",
     "TokenId",
     "ValueKind",
+    "VolumeId",
     "WebhookId",
 ];
 const NUMBERS: &[&str] = &["Epoch", "EventId", "Generation", "Index", "Term", "Timestamp"];
-const OBJECTS: &[&str] =
-    &["Capacity", "CertifiedKey", "Credential", "Held", "Manifest", "PinnedImage", "Transition"];
+const OBJECTS: &[&str] = &[
+    "Backup",
+    "BackupPolicy",
+    "Capacity",
+    "CertifiedKey",
+    "Credential",
+    "Failure",
+    "Handover",
+    "Held",
+    "Manifest",
+    "PinnedImage",
+    "Snapshot",
+    "Transition",
+];
 
 fn main() {
     let kinds = [("String", STRINGS), ("u64", NUMBERS), ("Object", OBJECTS)];

@@ -1343,3 +1343,159 @@ tests:
       - eval_time: 10m
         alertname: HoldfastReconcilerRestarted
         exp_alerts: []
+  - name: HoldfastDiskPressure fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="disk.pressure", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastDiskPressure
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              condition: disk.pressure
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "A node is under disk pressure: it takes no new instances or volumes."
+              runbook: docs/runbooks/host-disk-full.md
+  - name: HoldfastDiskPressure is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="disk.pressure", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastDiskPressure
+        exp_alerts: []
+  - name: HoldfastVolumeBackupFailed fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.backup_failed", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeBackupFailed
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              condition: volume.backup_failed
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "The backup of a volume fails; holdfast volumes list says which."
+              runbook: docs/runbooks/volume-backup-failed.md
+  - name: HoldfastVolumeBackupFailed is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.backup_failed", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeBackupFailed
+        exp_alerts: []
+  - name: HoldfastVolumeUnproven fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.unproven", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeUnproven
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              condition: volume.unproven
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "The backup of a volume failed its verification, or its last proven copy is too old."
+              runbook: docs/runbooks/volume-backup-failed.md
+  - name: HoldfastVolumeUnproven is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.unproven", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeUnproven
+        exp_alerts: []
+  - name: HoldfastVolumeNearlyFull fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.nearly_full", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeNearlyFull
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              condition: volume.nearly_full
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "A volume is nearly full; holdfast volumes list says which."
+              runbook: docs/runbooks/volume-full.md
+  - name: HoldfastVolumeNearlyFull is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.nearly_full", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeNearlyFull
+        exp_alerts: []
+  - name: HoldfastVolumeDamaged fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.damaged", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeDamaged
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              condition: volume.damaged
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "A volume is damaged: its instance is stopped until it is restored."
+              runbook: docs/runbooks/restore-volume.md
+  - name: HoldfastVolumeDamaged is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.damaged", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeDamaged
+        exp_alerts: []
+  - name: HoldfastVolumeNodeLost fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.node_lost", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeNodeLost
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              condition: volume.node_lost
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "A node with volumes is offline: their processes start nowhere else."
+              runbook: docs/runbooks/node-with-volumes-lost.md
+  - name: HoldfastVolumeNodeLost is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="volume.node_lost", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastVolumeNodeLost
+        exp_alerts: []

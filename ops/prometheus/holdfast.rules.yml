@@ -453,3 +453,53 @@ groups:
         annotations:
           summary: "A certificate that is served expires within 12 hours, or has expired."
           runbook: docs/runbooks/certificate-failing.md
+  - name: holdfast-volumes
+    rules:
+      - alert: HoldfastDiskPressure
+        expr: holdfast_alert_raised{condition="disk.pressure"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node is under disk pressure: it takes no new instances or volumes."
+          runbook: docs/runbooks/host-disk-full.md
+      - alert: HoldfastVolumeBackupFailed
+        expr: holdfast_alert_raised{condition="volume.backup_failed"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backup of a volume fails; holdfast volumes list says which."
+          runbook: docs/runbooks/volume-backup-failed.md
+      - alert: HoldfastVolumeUnproven
+        expr: holdfast_alert_raised{condition="volume.unproven"} == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The backup of a volume failed its verification, or its last proven copy is too old."
+          runbook: docs/runbooks/volume-backup-failed.md
+      - alert: HoldfastVolumeNearlyFull
+        expr: holdfast_alert_raised{condition="volume.nearly_full"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A volume is nearly full; holdfast volumes list says which."
+          runbook: docs/runbooks/volume-full.md
+      - alert: HoldfastVolumeDamaged
+        expr: holdfast_alert_raised{condition="volume.damaged"} == 1
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A volume is damaged: its instance is stopped until it is restored."
+          runbook: docs/runbooks/restore-volume.md
+      - alert: HoldfastVolumeNodeLost
+        expr: holdfast_alert_raised{condition="volume.node_lost"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A node with volumes is offline: their processes start nowhere else."
+          runbook: docs/runbooks/node-with-volumes-lost.md

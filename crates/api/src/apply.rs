@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use types::{
     AppId, ChangeId, DeployId, Digest, EnvId, EventId, Name, NamespaceId, NodeId, ReleaseId, RequestId,
-    TokenId, manifest::Manifest, plan::PinnedImage,
+    TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
 };
 use utoipa::ToSchema;
 
@@ -129,6 +129,12 @@ pub struct ResultBody {
     /// The namespace release that it created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_release: Option<u32>,
+    /// The volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeId>,
+    /// The number of the volume's task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<u64>,
     /// Why nothing changed, if the write had no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchanged: Option<String>,

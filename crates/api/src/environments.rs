@@ -46,6 +46,9 @@ pub struct EnvStatus {
     pub processes: Vec<ProcessStatus>,
     /// Each route.
     pub routes: Vec<RouteRow>,
+    /// Each volume that is not deleted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<crate::VolumeRow>,
     /// Whether everything is as declared.
     pub converged: bool,
     /// Why it has not converged, and any other problems. Empty only if it is healthy.

@@ -20,6 +20,7 @@ mod client;
 mod cluster;
 mod config;
 mod confirmation;
+pub mod copy;
 mod deploys;
 mod diff;
 pub mod display;
@@ -48,6 +49,7 @@ mod sse;
 mod system;
 mod tokens;
 mod users;
+mod volumes;
 mod webhooks;
 
 pub use crate::pagination::{Page, PageQuery};
@@ -120,5 +122,11 @@ pub use tokens::{OwnTokenRequest, TokenRequest, TokenRole, TokenRow};
 pub use users::{
     LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRequest,
     PersonRow,
+};
+pub use volumes::{
+    BACKUP_STORE_VARIABLES, BackupStoreReplaceRequest, BackupStoreRequest, BackupStoreRow, NodeBackupStore,
+    VolumeAttachRequest, VolumeAttachment, VolumeDeleteRequest, VolumeGrowRequest, VolumeProblem,
+    VolumeReports, VolumeRequest, VolumeRestoreRequest, VolumeRow, VolumeState, VolumeTaskRequest,
+    VolumesQuery, proven_copy, rounded_duration, rounded_size,
 };
 pub use webhooks::{DeliveryRow, DeliveryState, WebhookMessage, WebhookRequest, WebhookRow};

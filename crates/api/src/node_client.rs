@@ -93,6 +93,7 @@ impl NodeClient {
             match message.event.as_str() {
                 "plan" => Some(wire.read(&message.data).map(|plan| NodeMessage::Plan(Box::new(plan)))),
                 "logs" => Some(wire.read(&message.data).map(NodeMessage::Logs)),
+                "copy" => Some(wire.read(&message.data).map(NodeMessage::Copy)),
                 // Sent by a newer server.
                 _ => None,
             }

@@ -60,6 +60,9 @@ pub struct NodeRow {
     /// Why its tunnel could not be set up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay_error: Option<String>,
+    /// Names volumes on it that this log does not know, as after a restore of the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown_volumes: Option<String>,
     /// Its links to other hosts, the worst first. With many hosts only the first ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<crate::Link>,
@@ -193,13 +196,15 @@ impl NodeStreamQuery {
     }
 }
 
-/// A message of an agent's stream. As server-sent events: `plan` and `logs`, each with JSON data.
+/// A message of an agent's stream. As server-sent events: `plan`, `logs` and `copy`, each with JSON data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeMessage {
     /// The whole plan.
     Plan(Box<NodePlan>),
     /// A request for a log.
     Logs(LogsAsk),
+    /// A request for a copy into or out of a volume.
+    Copy(crate::copy::CopyAsk),
 }
 
 /// The answer to a renewed lease.

@@ -124,6 +124,10 @@ codes! {
     ImageInvalid = "image_invalid", 422, 5, "The image is not valid";
     /// The app has no process of that name.
     NoSuchProcess = "no_such_process", 404, 4, "No such process";
+    /// The node, or every node, lacks the room for a volume.
+    NoRoom = "no_room", 409, 5, "No room for the volume";
+    /// The volume has no backup that was restored and checked.
+    NoProvenBackup = "no_proven_backup", 409, 5, "The volume has no proven backup";
     /// A quota or limit is reached.
     TooMany = "too_many", 429, 5, "A limit is reached";
     /// Too many requests; `Retry-After` says when to retry.
@@ -186,6 +190,8 @@ codes! {
     Internal = "internal", 500, 1, "The server failed";
     /// Command line only: the request was executed, and the deploy that it started failed.
     DeployFailed = "deploy_failed", 409, 1, "The deploy failed";
+    /// Command line only: the request was executed, and what a node was to do with a volume failed.
+    VolumeFailed = "volume_failed", 409, 1, "The volume operation failed";
     /// Command line only: the request was executed, but did not finish before the timeout.
     StillGoing = "still_going", 504, 7, "Not finished yet";
     /// Command line only: a role cannot start on this machine.
@@ -196,7 +202,9 @@ impl Code {
     /// What a problem of this code says about the outcome, unless it is known better.
     pub const fn outcome(self) -> Outcome {
         match self {
-            Self::NotVisibleYet | Self::DeployFailed | Self::StillGoing => Outcome::Executed,
+            Self::NotVisibleYet | Self::DeployFailed | Self::VolumeFailed | Self::StillGoing => {
+                Outcome::Executed
+            }
             Self::UnknownOutcome | Self::Internal => Outcome::Unknown,
             _ => Outcome::NotExecuted,
         }

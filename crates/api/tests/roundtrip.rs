@@ -156,6 +156,7 @@ proptest! {
                 secret: seed.maybe(seed.text.clone()), unchanged: seed.maybe(seed.text.clone()),
                 namespace: seed.maybe(NamespaceId::from_u128(seed.bits)),
                 change: seed.maybe(ChangeId::from_u128(seed.bits)), config_release: seed.maybe(seed.small()),
+                volume: seed.maybe(types::VolumeId::from_u128(seed.bits)), task: seed.maybe(seed.n),
             },
         });
         same(ResultBody::default());
@@ -181,7 +182,7 @@ proptest! {
                 draining: 5, failing: 6, routed: 7, why: seed.maybe(seed.text.clone()),
             }],
             routes: vec![seed.route()], converged: seed.some, why: vec![seed.text.clone()], notes: vec![seed.text.clone()],
-            event: EventId::new(seed.n),
+            volumes: Vec::new(), event: EventId::new(seed.n),
         });
         same(InstanceRow {
             id: InstanceId::from_u128(seed.bits), app: seed.name.clone(), env: seed.name.clone(),
@@ -202,6 +203,7 @@ proptest! {
             acknowledged: seed.maybe(Generation::new(seed.n)), edge_acknowledged: None,
             pressure: seed.maybe(Reason::DiskFull), apart: seed.maybe(seed.text.clone()),
             endpoint: None, public_key: seed.maybe(seed.text.clone()), overlay_error: None,
+            unknown_volumes: seed.maybe(seed.text.clone()),
             links: vec![holdfast_api::Link {
                 peer: seed.name.clone(), round_trip_us: seed.maybe(seed.n), loss_percent: 5, mtu: Some(1420), error: None,
             }],

@@ -48,6 +48,8 @@ mod server;
 mod staged;
 #[path = "http_api/tls.rs"]
 mod tls;
+#[path = "http_api/volumes.rs"]
+mod volumes;
 #[path = "http_api/web.rs"]
 mod web;
 #[path = "http_api/webhooks.rs"]

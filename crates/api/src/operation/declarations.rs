@@ -99,6 +99,45 @@ operations! {
     /// Reveal a secret (needs the scope secrets:reveal)
     SECRETS_REVEAL: Write<RevealRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets/reveal", Deploy);
+    /// List the volumes of an org
+    VOLUMES: List<crate::VolumeRow> =
+        list("/v1/orgs/{org}/volumes", Read)
+            .query(&["cursor", "limit", "app", "env", "deleted", "at_least"]).by_leader();
+    /// Create an empty volume
+    VOLUME_CREATE: Write<crate::VolumeRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes", Deploy);
+    /// Get a volume with its snapshots and backups
+    VOLUME: One<crate::VolumeRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}").by_leader();
+    /// Grow a volume
+    VOLUME_GROW: Write<crate::VolumeGrowRequest> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/grow", Deploy);
+    /// Attach a volume to a process, with a deploy
+    VOLUME_ATTACH: Write<crate::VolumeAttachRequest> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/attach", Deploy);
+    /// Detach a volume, with a deploy; its data is kept
+    VOLUME_DETACH: Order = order("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/detach", Deploy);
+    /// Take or delete a snapshot, make a backup, or verify one
+    VOLUME_TASK: Write<crate::VolumeTaskRequest> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/tasks", Deploy);
+    /// Copy files out of a snapshot of a volume
+    VOLUME_COPY_OUT: Text =
+        text("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-out", May(Deploy), crate::copy::MEDIA)
+            .method("POST").query(&["path"]).by_asked();
+    /// Copy files into a volume that no instance has
+    VOLUME_COPY_IN: Operation<Bytes> =
+        nothing("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-in", May(Deploy))
+            .bytes().query(&["path", "keep_owners"]).by_asked();
+    /// Restore a volume from a snapshot or a backup, and fence the old copy
+    VOLUME_RESTORE: Act<crate::VolumeRestoreRequest> =
+        guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/restore");
+    /// Delete a volume with its snapshots
+    VOLUME_DELETE: Act<crate::VolumeDeleteRequest> =
+        guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/delete");
+    /// Get the backup store of an org's volumes, without its secrets
+    BACKUP_STORE: One<crate::BackupStoreRow> = one("/v1/orgs/{org}/backup-store");
+    /// Set the backup store; a generated password is returned only once
+    BACKUP_STORE_SET: Write<crate::BackupStoreRequest> = write("/v1/orgs/{org}/backup-store", Operate);
+    /// Change the URL or the password of a store that holds backups
+    BACKUP_STORE_REPLACE: Act<crate::BackupStoreReplaceRequest> = guarded("/v1/orgs/{org}/backup-store/replace");
     /// List the routes of an org
     ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read);
     /// Get the hosts of an org's routes and the addresses of the edges
@@ -181,8 +220,15 @@ operations! {
     LEASE: Operation<data_plane::Lease, LeaseAnswer> = post("/v1/node/lease", Node);
     /// Report instance transitions
     REPORT: Operation<ReportRequest, ReportAnswer> = post("/v1/node/report", Node);
-    /// Respond to a log request
+    /// Report the node's volumes
+    NODE_VOLUMES: Operation<crate::VolumeReports> =
+        nothing("/v1/node/volumes", Node).body::<crate::VolumeReports>();
+    /// Get the backup store of a volume on the node
+    NODE_BACKUP_STORE: One<crate::NodeBackupStore> = get("/v1/node/volumes/{volume}/backup-store", Node).by_leader();
+    /// Respond to a request for a log or a copy
     ASK: Operation<Bytes> = nothing("/v1/node/asks/{ask}", Node).bytes().by_asked();
+    /// Read the files that a client copies into a volume
+    ASK_INPUT: Text = text("/v1/node/asks/{ask}/input", Node, crate::copy::MEDIA);
     /// List or stream events
     EVENTS: Stream<EventPage> =
         stream::<_, EventRow>("/v1/events", May(Read)).query(&["after", "limit", "wait"]);

@@ -167,7 +167,12 @@ fn plan_environment(
     now: Timestamp,
 ) -> (Vec<Step>, Option<Timestamp>, bool) {
     let steps = round.rollout(state, id, observed, now);
-    if steps.iter().any(|step| matches!(step.command, Command::Instance(InstanceCommand::Allocate { .. }))) {
+    if steps.iter().any(|step| {
+        matches!(
+            step.command,
+            Command::Instance(InstanceCommand::Allocate { .. } | InstanceCommand::AllocateReplica { .. })
+        )
+    }) {
         Failpoint::PlacementPlanned.reached();
     }
     let in_progress = !steps.is_empty() || is_in_progress(state, id);

@@ -27,6 +27,7 @@ use types::{
     history::Held,
     limits,
     plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
+    volume::{NodeVolumes, Usage},
 };
 
 /// The newest lease of every node and role.
@@ -274,16 +275,18 @@ impl Heartbeats {
                 notes: Arc::new(limit_notes(&lease.notes)),
                 draining: lease.draining.iter().copied().collect(),
                 ports: Arc::new(limit_ports(&lease.ports)),
+                volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
             };
             let slot: &mut NodeStatus = known.observed.nodes.entry(node).or_default();
             let slot = match lease.role {
                 NodeRole::Agent => &mut slot.agent,
                 NodeRole::Edge => &mut slot.edge,
             };
-            // Planners do not use ports and notes.
+            // Planners do not use ports and notes, and one that lacks room for a volume tries again by itself.
             let same = |old: &RoleStatus| {
                 let (last, ports, notes) = (old.last, old.ports.clone(), old.notes.clone());
-                RoleStatus { last, ports, notes, ..fresh.clone() }
+                let volumes = old.volumes.clone();
+                RoleStatus { last, ports, notes, volumes, ..fresh.clone() }
             };
             let news = slot.as_ref().is_none_or(|old| same(old) != *old);
             *slot = Some(fresh);
@@ -355,6 +358,17 @@ fn limit_notes(all: &BTreeMap<InstanceId, Vec<String>>) -> BTreeMap<InstanceId, 
     let cut = |text: &String| text.chars().take(limits::DETAIL_CHARS).collect();
     let few = |lines: &Vec<String>| lines.iter().take(limits::INSTANCE_NOTES).map(cut).collect();
     all.iter().take(limits::NOTED_INSTANCES).map(|(id, lines)| (*id, few(lines))).collect()
+}
+
+/// Keeps the usage of the node's own volumes and of the first unknown ones, and limits the texts.
+fn limit_volumes(all: &NodeVolumes, node: NodeId, state: &State) -> NodeVolumes {
+    let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
+    let unknown = state.volumes.unknown(node, all).take(limits::ADOPT_NAMED);
+    let own = state.volumes.on_node(node).map(|(id, _)| id).chain(unknown).filter_map(|id| {
+        let usage = all.usage.get(&id)?;
+        Some((id, Usage { activity: cut(&usage.activity), ..*usage }))
+    });
+    NodeVolumes { room: all.room, unsupported: cut(&all.unsupported), usage: own.collect() }
 }
 
 fn limit_ports(ports: &Listening) -> Listening {

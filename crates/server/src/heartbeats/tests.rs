@@ -114,6 +114,7 @@ fn whoever_was_heard_is_as_old_whatever_clocks_are_set_to() {
         draining: Vec::new(),
         ports: Listening::default(),
         images: None,
+        volumes: None,
     };
     observations.record_lease(NODE, &lease, clock.now(), line);
     let (second, day) = (DurationMs::from_secs(1), DurationMs::from_secs(24 * 3600));

@@ -12,8 +12,8 @@ use types::ValueKind;
 /// hash.
 const NOT_HASHED: [&str; 2] = ["password", "current"];
 
-/// The object whose values are not hashed for the same reason. The names of its fields are.
-const NAMES_HASHED: &str = "secrets";
+/// The objects whose values are not hashed for the same reason. The names of their fields are.
+const NAMES_HASHED: [&str; 2] = ["secrets", "credentials"];
 
 /// SHA-256 over method, path, query and the canonical body.
 pub(crate) fn fingerprint(request: &RawRequest) -> Result<[u8; 32]> {
@@ -35,16 +35,23 @@ pub(crate) fn fingerprint(request: &RawRequest) -> Result<[u8; 32]> {
         return Ok(hash.finalize().into());
     }
     let mut value: Value = extract::json(&request.body)?;
-    if let Some(fields) = value.as_object_mut() {
-        NOT_HASHED.iter().for_each(|secret| drop(fields.remove(*secret)));
-        let named = fields.get_mut(NAMES_HASHED).and_then(Value::as_object_mut);
-        named.into_iter().flat_map(serde_json::Map::values_mut).for_each(|value| drop(value.take()));
-    }
+    forget_passwords(&mut value);
+    // The act that replaces a backup store has the store's fields in an object.
+    value.get_mut("store").into_iter().for_each(forget_passwords);
     forget_secrets(&mut value);
     let mut canonical = Vec::with_capacity(request.body.len());
     canonicalise(&value, &mut canonical);
     hash.update(&canonical);
     Ok(hash.finalize().into())
+}
+
+fn forget_passwords(body: &mut Value) {
+    let Some(fields) = body.as_object_mut() else { return };
+    NOT_HASHED.iter().for_each(|secret| drop(fields.remove(*secret)));
+    for name in NAMES_HASHED {
+        let named = fields.get_mut(name).and_then(Value::as_object_mut);
+        named.into_iter().flat_map(serde_json::Map::values_mut).for_each(|value| drop(value.take()));
+    }
 }
 
 /// Removes the text of every configuration value that is a secret.

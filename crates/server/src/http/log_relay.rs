@@ -1,13 +1,11 @@
-//! Pairs a client's request for a log with the upload of the node's agent.
+//! Pairs a client's request for a log or a copy with the upload of the node's agent.
 
-use api::LogsAsk;
+use api::{LogsAsk, copy::CopyAsk};
 use bytes::Bytes;
+use rt::{OsRandom, Random};
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Mutex, MutexGuard},
 };
 use tokio::sync::{mpsc, oneshot};
 use types::{NodeId, limits};
@@ -15,9 +13,18 @@ use types::{NodeId, limits};
 /// Open asks, and connected agents.
 #[derive(Default)]
 pub(crate) struct LogRelay {
-    next: AtomicU64,
     open: Mutex<BTreeMap<u64, Open>>,
-    agents: Mutex<BTreeMap<NodeId, mpsc::Sender<LogsAsk>>>,
+    agents: Mutex<BTreeMap<NodeId, mpsc::Sender<Ask>>>,
+    /// What clients upload for asks, until the agent fetches it.
+    inputs: Mutex<BTreeMap<u64, Input>>,
+}
+
+type Input = (NodeId, mpsc::Receiver<Bytes>);
+
+/// What an agent is asked for.
+pub(crate) enum Ask {
+    Logs(LogsAsk),
+    Copy(CopyAsk),
 }
 
 /// An ask without an answer.
@@ -28,11 +35,11 @@ pub(crate) struct Open {
 }
 
 /// The asks for the agent of a node.
-pub(crate) struct LogRequests(mpsc::Receiver<LogsAsk>);
+pub(crate) struct LogRequests(mpsc::Receiver<Ask>);
 
 impl LogRequests {
     /// The next ask; none if a newer stream of the same node has replaced this one.
-    pub(crate) async fn next(&mut self) -> Option<LogsAsk> {
+    pub(crate) async fn next(&mut self) -> Option<Ask> {
         self.0.recv().await
     }
 }
@@ -55,7 +62,7 @@ impl LogRelay {
     }
 
     /// Sends an ask to the agent of a node.
-    pub(crate) fn tell(&self, node: NodeId, ask: LogsAsk) -> Result<(), &'static str> {
+    pub(crate) fn tell(&self, node: NodeId, ask: Ask) -> Result<(), &'static str> {
         let mut agents = lock(&self.agents);
         match agents.get(&node).map(|agent| agent.try_send(ask)) {
             Some(Ok(())) => Ok(()),
@@ -74,10 +81,45 @@ impl LogRelay {
         node: NodeId,
         begun: oneshot::Sender<()>,
         pieces: mpsc::Sender<Bytes>,
-    ) -> (u64, RemoveOnDrop<'_>) {
-        let ask = self.next.fetch_add(1, Ordering::Relaxed) + 1;
+    ) -> (u64, RemoveOnDrop<'_, Open>) {
+        let ask = self.number();
+        (ask, self.register_as(ask, node, begun, pieces))
+    }
+
+    /// A number for an ask. It is random, so that a late answer for another server, or for this one before a restart,
+    /// reaches no other client.
+    pub(crate) fn number(&self) -> u64 {
+        (OsRandom.u128() >> 75) as u64
+    }
+
+    /// Opens an ask with this number.
+    pub(crate) fn register_as(
+        &self,
+        ask: u64,
+        node: NodeId,
+        begun: oneshot::Sender<()>,
+        pieces: mpsc::Sender<Bytes>,
+    ) -> RemoveOnDrop<'_, Open> {
         lock(&self.open).insert(ask, Open { node, begun, pieces });
-        (ask, RemoveOnDrop(self, ask))
+        RemoveOnDrop(&self.open, ask)
+    }
+
+    /// Opens a pipe to the agent of a node for an ask.
+    pub(crate) fn offer_input(
+        &self,
+        ask: u64,
+        node: NodeId,
+    ) -> (mpsc::Sender<Bytes>, RemoveOnDrop<'_, Input>) {
+        let (input, pieces) = mpsc::channel(limits::ASK_PIECES);
+        lock(&self.inputs).insert(ask, (node, pieces));
+        (input, RemoveOnDrop(&self.inputs, ask))
+    }
+
+    /// Removes the pipe of an ask for this node.
+    pub(crate) fn take_input(&self, ask: u64, node: NodeId) -> Option<mpsc::Receiver<Bytes>> {
+        let mut inputs = lock(&self.inputs);
+        inputs.get(&ask).filter(|(of, _)| *of == node)?;
+        inputs.remove(&ask).map(|(_, pieces)| pieces)
     }
 
     /// Removes an ask for this node.
@@ -91,10 +133,10 @@ impl LogRelay {
 }
 
 /// Removes an ask if its client disconnects before the answer begins.
-pub(crate) struct RemoveOnDrop<'a>(&'a LogRelay, u64);
+pub(crate) struct RemoveOnDrop<'a, T>(&'a Mutex<BTreeMap<u64, T>>, u64);
 
-impl Drop for RemoveOnDrop<'_> {
+impl<T> Drop for RemoveOnDrop<'_, T> {
     fn drop(&mut self) {
-        lock(&self.0.open).remove(&self.1);
+        lock(self.0).remove(&self.1);
     }
 }

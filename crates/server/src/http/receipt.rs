@@ -2,7 +2,7 @@
 
 use super::{Executed, Http, Versioned};
 use api::{EventSummary, Outcome, Receipt, ResultBody};
-use domain::{Done, Envelope, Event, State, Subject};
+use domain::{Done, Envelope, Event, State, Subject, volumes::VolumeEvent};
 use types::{EventId, RequestId, limits};
 
 /// The type of the event that every request causes, whatever else it does.
@@ -21,6 +21,7 @@ pub(crate) async fn receipt(
     let events: Vec<EventSummary> = caused.iter().map(|envelope| summary(envelope, &state.cluster)).collect();
     let mut result = result(&state, &done);
     let configured = of_config(&caused, &mut result);
+    of_volume(&caused, &mut result);
     let is_token =
         |summary: &EventSummary| ["token.created", "token.issued"].contains(&summary.kind.as_str());
     if events.iter().all(|summary| summary.kind == DECIDED) {
@@ -93,6 +94,7 @@ pub(crate) fn subject(subject: Subject, cluster: &str) -> (&'static str, String)
         Subject::Person(id) => ("person", id.to_string()),
         Subject::Namespace(id) => ("namespace", id.to_string()),
         Subject::Change(id) => ("change", id.to_string()),
+        Subject::Volume(id) => ("volume", id.to_string()),
         Subject::Webhook(id) => ("webhook", id.to_string()),
         Subject::Secrets(env) => ("secrets", env.to_string()),
         Subject::Request(id) => ("request", id.to_string()),
@@ -118,6 +120,18 @@ fn of_config(caused: &[Envelope], result: &mut ResultBody) -> Option<EventId> {
     result.change = event.change();
     result.config_release = event.release();
     Some(id)
+}
+
+/// The volume that a request created, resized or gave a task to, and the number of that task.
+fn of_volume(caused: &[Envelope], result: &mut ResultBody) {
+    for envelope in caused {
+        if let Subject::Volume(id) = envelope.event.subject() {
+            result.volume = Some(id);
+        }
+        if let Event::Volume(VolumeEvent::TaskRequested { number, .. }) = envelope.event {
+            result.task = Some(number);
+        }
+    }
 }
 
 fn result(state: &State, done: &Done) -> ResultBody {

@@ -89,6 +89,12 @@ impl From<(Command, OwnedMutexGuard<()>)> for Prepared {
     }
 }
 
+impl From<(Command, Option<String>, OwnedMutexGuard<()>)> for Prepared {
+    fn from((command, secret, lock): (Command, Option<String>, OwnedMutexGuard<()>)) -> Self {
+        Self { secret, ..(command, lock).into() }
+    }
+}
+
 /// Mounts a handler of an operation that writes.
 pub(crate) fn write<I, R, C, F>(
     method: MethodFilter,

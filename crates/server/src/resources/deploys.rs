@@ -10,7 +10,7 @@ use domain::{
     view::DeployHistory,
 };
 use std::{collections::BTreeSet, sync::Arc};
-use types::{DeployId, SecretKey, Timestamp};
+use types::{DeployId, SecretKey, Timestamp, limits};
 
 /// What the status of environments and deploys is made from.
 pub(crate) struct Snapshot {
@@ -150,6 +150,17 @@ fn crashes(deploy: &Deploy) -> String {
     format!("it succeeded, but an instance has ended by itself {times} since{last}")
 }
 
+/// The gaps in which volumes passed to the instances of a deploy.
+fn handovers(state: &State, id: DeployId, deploy: &Deploy) -> impl Iterator<Item = String> {
+    let handed = state.volumes.of_env(deploy.env).filter_map(move |(_, volume)| {
+        let handover = volume.report.handover?;
+        let is_own = state.instances.get(&handover.to)?.deploy == id;
+        is_own
+            .then(|| format!("volume {} was handed over with a gap of {}", volume.short_name(), handover.gap))
+    });
+    handed.take(limits::STATUS_NOTES)
+}
+
 /// What has happened and what comes next.
 fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<String> {
     let of_env: Vec<&Arc<Instance>> = state.instances_of(deploy.env).map(|(_, instance)| instance).collect();
@@ -167,6 +178,7 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<String> {
     if draining > 0 {
         steps.push(format!("{draining} old instances drain"));
     }
+    steps.extend(handovers(state, id, deploy));
     let missing = state.missing_secrets(deploy);
     if !missing.is_empty() {
         let names: Vec<&str> = missing.iter().map(SecretKey::as_str).collect();

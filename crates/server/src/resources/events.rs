@@ -192,6 +192,7 @@ fn owner_of(state: &Decided, envelope: &Envelope) -> Belongs {
             return org.map_or(Belongs::Forgotten, |org| Belongs::Access(*org));
         }
         Subject::Org(org) => Some(org),
+        Subject::Volume(id) => state.volumes.get(id).map(|volume| volume.org),
         Subject::Namespace(_) | Subject::Change(_) => match &envelope.event {
             Event::Config(event) => state.config.owners.get(&event.namespace()).copied(),
             _ => None,
@@ -289,8 +290,8 @@ fn data(event: &domain::Event) -> serde_json::Value {
         Value::Object(map) => map.into_iter().next().map_or(Value::Null, |(_, fields)| fields),
         other => other,
     };
-    if matches!(event, domain::Event::Secrets(_) | domain::Event::Registry(_) | domain::Event::Certificate(_))
-    {
+    use domain::Event::{Certificate, Registry, Secrets, Volume};
+    if matches!(event, Secrets(_) | Registry(_) | Certificate(_) | Volume(_)) {
         unsealed(&mut fields);
     }
     if let Value::Object(fields) = &mut fields {

@@ -17,7 +17,7 @@ use super::environments::EnvironmentRef;
 use crate::cluster::Forwarded;
 use crate::http::{
     ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
-    StreamPermit, layers::forwarding, missing, refused, streams,
+    StreamPermit, layers::forwarding, log_relay::Ask, missing, refused, streams,
 };
 use api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery};
 use axum::{
@@ -94,7 +94,7 @@ async fn put(
     let (begun, begins) = oneshot::channel();
     let (pieces, read) = mpsc::channel(limits::ASK_PIECES);
     let (ask, _withdraw) = http.log_relay.register(node, begun, pieces);
-    http.log_relay.tell(node, LogsAsk { ask, ..wish }).map_err(NoAnswer::NotConnected)?;
+    http.log_relay.tell(node, Ask::Logs(LogsAsk { ask, ..wish })).map_err(NoAnswer::NotConnected)?;
     tokio::select! {
         begun = begins => begun.map_err(|_| NoAnswer::Silent("gave no answer".into()))?,
         () = tokio::time::sleep(limits::ASK_WAIT.into()) => {

@@ -26,6 +26,7 @@ mod sessions;
 mod system;
 mod tokens;
 mod users;
+mod volumes;
 mod webhooks;
 
 use crate::http::{
@@ -58,6 +59,18 @@ handlers! {
     SECRETS_VERSIONS: read(secrets::versions),
     SECRETS_ROLLBACK: write(secrets::rollback),
     SECRETS_REVEAL: write(secrets::reveal),
+    VOLUMES: read(volumes::list),
+    VOLUME_CREATE: write(volumes::create),
+    VOLUME: read(volumes::show),
+    VOLUME_GROW: write(volumes::grow),
+    VOLUME_ATTACH: write(volumes::attach),
+    VOLUME_DETACH: write(volumes::detach),
+    VOLUME_TASK: write(volumes::request),
+    VOLUME_RESTORE: guarded(volumes::acts::restore),
+    VOLUME_DELETE: guarded(volumes::acts::delete),
+    BACKUP_STORE: read(volumes::store::show),
+    BACKUP_STORE_SET: write(volumes::store::set),
+    BACKUP_STORE_REPLACE: guarded(volumes::store::replace),
     ROUTES: read(routes::list),
     DNS: read(dns::show),
     DNS_CHECK: read(dns::check),
@@ -94,7 +107,12 @@ handlers! {
     NODE_OVERLAY_REPORT: custom(nodes::overlay::report),
     LEASE: custom(nodes::reports::lease),
     REPORT: custom(nodes::reports::report),
+    NODE_VOLUMES: custom(volumes::node::report),
+    NODE_BACKUP_STORE: read(volumes::node::backup_store),
     ASK: custom(logs::answer),
+    ASK_INPUT: custom(volumes::copy::input),
+    VOLUME_COPY_OUT: custom(volumes::copy::out),
+    VOLUME_COPY_IN: custom(volumes::copy::into),
     EVENTS: custom(events::events),
     AUDIT: custom(audit::show),
     AUDIT_VERIFY: custom(audit::verify),

@@ -163,7 +163,8 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
             let name = state.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.to_string());
             ("node.offline", format!("Node {name} is offline: it does not renew its lease"))
         }
-        Event::Scheduler(SchedulerEvent::AlertRaised { alert, text }) => {
+        Event::Scheduler(SchedulerEvent::AlertRaised { alert, text })
+        | Event::Volume(domain::volumes::VolumeEvent::AlertRaised { alert, text, .. }) => {
             (alert.name(), format!("Cluster {}: {text}", state.cluster))
         }
         Event::Certificate(CertificateEvent::Aged { serves: Some(host), not_after, age, .. }) => {

@@ -15,6 +15,7 @@ pub fn everything(org: &str) -> Vec<(String, &'static str, String)> {
             .replace("{env}", "prod")
             .replace("{name}", "apps")
             .replace("{node}", "one")
+            .replace("{volume}", "data")
             .replace("{ask}", "1")
             .replace("{namespace}", "shop%2Fprod")
             .replace("{key}", "db%2Furl")

@@ -242,6 +242,7 @@ async fn a_node_is_disabled_at_once_and_removed_when_it_has_nothing() {
         draining: Vec::new(),
         ports: Default::default(),
         images: None,
+        volumes: None,
     };
     world.node(NODE_ONE).renew(&lease).await.expect("renewed");
     done(&world, &path("remove")).await;

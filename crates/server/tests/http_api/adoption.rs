@@ -34,6 +34,7 @@ fn lease(role: NodeRole, held: &Held, running: &[InstanceId]) -> Lease {
         draining: Vec::new(),
         ports: Default::default(),
         images: None,
+        volumes: None,
     }
 }
 

@@ -17,7 +17,7 @@ pub async fn ask(messages: &mut Messages) -> LogsAsk {
     loop {
         match soon("an ask", messages.next()).await.expect("goes on").expect("a message") {
             NodeMessage::Logs(ask) => return ask,
-            NodeMessage::Plan(_) => {}
+            NodeMessage::Plan(_) | NodeMessage::Copy(_) => {}
         }
     }
 }

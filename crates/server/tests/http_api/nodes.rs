@@ -21,6 +21,7 @@ fn lease(role: NodeRole, generation: Generation) -> Lease {
         draining: Vec::new(),
         ports: Default::default(),
         images: None,
+        volumes: None,
     }
 }
 
@@ -32,7 +33,7 @@ async fn plan_of(client: &NodeClient, after: Generation) -> NodePlan {
     let mut stream = Box::pin(client.agent_stream(after).await.expect("a stream"));
     match soon("a plan", stream.next()).await.expect("goes on").expect("a plan") {
         NodeMessage::Plan(plan) => *plan,
-        NodeMessage::Logs(ask) => panic!("no plan but {ask:?}"),
+        ask => panic!("no plan but {ask:?}"),
     }
 }
 

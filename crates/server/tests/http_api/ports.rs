@@ -46,6 +46,7 @@ async fn listens(world: &World, own: &[u16], others: &[u16]) -> Option<BTreeSet<
             ..Listening::default()
         },
         images: None,
+        volumes: None,
     };
     world.node(NODE_ONE).renew(&lease).await.expect("renewed").reserved
 }

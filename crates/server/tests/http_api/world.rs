@@ -333,6 +333,7 @@ impl World {
             draining: Vec::new(),
             ports: Default::default(),
             images: None,
+            volumes: None,
         };
         self.node(secret).renew(&lease).await.expect("renewed");
     }

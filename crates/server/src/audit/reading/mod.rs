@@ -299,7 +299,10 @@ fn confirmation(event: &Event) -> Option<AuditConfirmation> {
         return confirmed.map(confirmed_by);
     }
     // Every event with a confirmation has it in this field.
-    let value = serde_json::to_value(event).ok()?;
+    let value = match event {
+        Event::Volume(event) => serde_json::to_value(event).ok()?,
+        _ => serde_json::to_value(event).ok()?,
+    };
     let fields = value.as_object()?.values().next()?;
     let confirmed: domain::Confirmed = serde_json::from_value(fields.get("confirmed")?.clone()).ok()?;
     Some(confirmed_by(&confirmed))

@@ -134,7 +134,9 @@ impl Kept {
 }
 
 /// Operations without an event in the log: the journal has a line if they are executed, too.
-const UNLOGGED: [&str; 5] = [
+const UNLOGGED: [&str; 7] = [
+    at::VOLUME_COPY_OUT.path(),
+    at::VOLUME_COPY_IN.path(),
     at::VIEW_REBUILD.path(),
     at::CLUSTER_SNAPSHOT.path(),
     at::CLUSTER_BACKUP.path(),

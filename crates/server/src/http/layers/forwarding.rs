@@ -429,7 +429,8 @@ mod tests {
             let about_members = operation.path.starts_with(at::CLUSTER.path())
                 && ![at::CLUSTER_JOIN_TOKENS.path(), at::CLUSTER_BACKUP.path()].contains(&operation.path);
             let others = [at::ASK.path(), at::VIEW_REBUILD.path(), at::LOGIN.path(), at::LOGOUT.path()];
-            let is_asked = others.contains(&operation.path) || about_members;
+            let is_copy = [at::VOLUME_COPY_IN.path(), at::VOLUME_COPY_OUT.path()].contains(&operation.path);
+            let is_asked = others.contains(&operation.path) || about_members || is_copy;
             let wanted = if is_asked { ServedBy::Asked } else { ServedBy::Leader };
             assert_eq!(operation.served_by, wanted, "{} {}", operation.method, operation.path);
         }

@@ -8,7 +8,7 @@ use domain::{
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
     Name,
-    manifest::{Health, HealthKind, HttpOptions, Manifest, Placement, Process, Route, RouteMode},
+    manifest::{Health, HealthKind, HttpOptions, Manifest, Placement, Process, Route, RouteMode, Volume},
     plan::{PinnedImage, RouteMatch},
 };
 
@@ -88,7 +88,7 @@ fn flat(manifest: &Manifest, image: &PinnedImage, scale: &BTreeMap<Name, u32>) -
         image: wanted,
         processes,
         routes,
-        volumes: _,
+        volumes,
         secrets,
         config,
         deploy,
@@ -104,6 +104,9 @@ fn flat(manifest: &Manifest, image: &PinnedImage, scale: &BTreeMap<Name, u32>) -
     }
     for route in routes {
         flat_route(route, &mut put);
+    }
+    for volume in volumes {
+        flat_volume(volume, &mut put);
     }
     for name in &secrets.required {
         put(format!("secrets.{name}"), "required".into());
@@ -245,6 +248,28 @@ fn flat_route(route: &Route, put: &mut impl FnMut(String, String)) {
         declared.as_object().into_iter().flatten().filter(|(key, value)| default[key] != **value)
     {
         put(format!("{at}.http.{key}"), value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    }
+}
+
+fn flat_volume(volume: &Volume, put: &mut impl FnMut(String, String)) {
+    let Volume { name, process, path, size, backup, owner, snapshot } = volume;
+    let backup = backup.as_ref();
+    let command = |words: &[String]| (!words.is_empty()).then(|| words.join(" "));
+    let fields = [
+        ("process", Some(process.to_string())),
+        ("path", Some(path.clone())),
+        ("size", Some(size.to_string())),
+        ("owner", owner.clone()),
+        ("snapshot.before", command(&snapshot.before)),
+        ("snapshot.after", command(&snapshot.after)),
+        ("backup.every", backup.map(|backup| backup.every.to_string())),
+        ("backup.keep", backup.map(|backup| backup.keep.to_string())),
+        ("backup.verify_every", backup.and_then(|backup| Some(backup.verify_every?.to_string()))),
+        ("backup.verify", backup.and_then(|backup| command(&backup.verify))),
+        ("backup.rate", backup.and_then(|backup| Some(backup.rate?.to_string()))),
+    ];
+    for (key, value) in fields {
+        value.into_iter().for_each(|value| put(format!("volumes.{name}.{key}"), value));
     }
 }
 

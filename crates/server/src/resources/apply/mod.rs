@@ -2,7 +2,7 @@
 
 pub(crate) mod diff;
 
-use super::routes::ports;
+use super::{routes::ports, volumes};
 use crate::http::image_resolver;
 use crate::http::{Caller, Http, Path, Query, RawRequest, Result, Versioned, refused, submission, write};
 use api::{ApplyRequest, Code, PlanAnswer, PlanQuery, Problem};
@@ -14,7 +14,7 @@ use domain::{
     Command, Context, DeployCommand, Ports, State as Decided, routes::ports::PortRefusal, state::Environment,
 };
 use std::{collections::BTreeSet, sync::Arc};
-use types::{OrgId, limits, manifest::Manifest, plan::PinnedImage};
+use types::{EnvId, OrgId, limits, manifest::Manifest, plan::PinnedImage};
 
 /// `POST …/apply`: with `?plan=true` nothing is written, and no request id is needed.
 pub(crate) async fn apply(
@@ -33,6 +33,7 @@ pub(crate) async fn apply(
         check(&request.manifest)?;
         let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
         submission.precondition.check(version)?;
+        check_volumes(&http, org, &request)?;
         let wanted = (org, request.manifest.image.reference.as_str());
         let image = image_resolver::resolve(&http, &caller, wanted, request.digest.clone()).await?;
         Ok(command(&http, org, request, image).await)
@@ -54,6 +55,7 @@ async fn plan(
     request: ApplyRequest,
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
+    check_volumes(http, org, &request)?;
     let image = image_resolver::resolve(http, caller, (org, &request.manifest.image.reference), None).await?;
     let (state, ports) = ports::for_manifest(http, &request.manifest).await;
     let mut ports = Ports { confirmed: request.take_ports.clone(), ..ports };
@@ -72,6 +74,8 @@ async fn plan(
     let changes = diff::changes(&state, env, &request.manifest, &image);
     let rolling = env.and_then(|env| env.rolling);
     let mut warnings = diff::warnings(&state, env, &request.manifest, &image);
+    let (env_id, observed) = (existing_id(&state, org, &request), http.core.heartbeats().snapshot());
+    warnings.extend(volumes::warnings::of_apply((&state, &observed), env_id, &request.manifest, &image));
     // Applying what is being rolled out starts no second deploy.
     if rolling.is_some() && !changes.is_empty() {
         warnings.push("a deploy is under way: this one takes its place".to_owned());
@@ -97,6 +101,16 @@ fn check_decision(
     decided.map(drop).map_err(|rejection| submission::would_be_refused(&rejection))
 }
 
+/// Refuses volumes that cannot work by what the leases of nodes say.
+pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> Result<()> {
+    if request.manifest.volumes.is_empty() {
+        return Ok(());
+    }
+    let (state, (observed, _)) = (http.core.state(), http.core.observed());
+    domain::plan::check_volumes(&state, &observed, (org, &request.env), &request.manifest)
+        .map_err(|rejection| submission::would_be_refused(&rejection))
+}
+
 /// Validates a manifest by itself, before a registry is asked.
 pub(crate) fn check(manifest: &Manifest) -> Result<()> {
     manifest.check().map_err(|unsound| {
@@ -112,6 +126,10 @@ pub(crate) fn check(manifest: &Manifest) -> Result<()> {
 }
 
 fn existing<'a>(state: &'a Decided, org: OrgId, request: &ApplyRequest) -> Option<&'a Arc<Environment>> {
+    state.envs.get(&existing_id(state, org, request)?)
+}
+
+fn existing_id(state: &Decided, org: OrgId, request: &ApplyRequest) -> Option<EnvId> {
     let app = state.app_names.get(&(org, request.manifest.app.clone()))?;
-    state.envs.get(state.env_names.get(&(*app, request.env.clone()))?)
+    state.env_names.get(&(*app, request.env.clone())).copied()
 }

@@ -5,7 +5,9 @@
 
 use super::AppRef;
 use crate::{
-    http::{Confirm, GuardedAction, Result, Shown, Write, bound, proof, refused},
+    http::{
+        Confirm, GuardedAction, Result, Shown, Write, bound, proof, refused, submission::would_be_refused,
+    },
     resources::{environments::EnvironmentRef, instances},
 };
 use api::{ActRequest, Code};
@@ -21,11 +23,18 @@ pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<Guarded
     let of_app = state.env_names.iter().filter(|((of, _), _)| *of == id);
     let envs = of_app.filter_map(|(_, env)| Some((*env, state.envs.get(env)?.clone())));
     let (envs, shown) = (envs.collect::<Environments>(), Content::of_app(state, id));
-    let explained = check_size(state, &name, &envs)
+    let explained = check_volumes(state, &envs)
+        .and_then(|()| check_size(state, &name, &envs))
         .map(|()| explained(state, &envs, &shown, format!("the name {name} is free at once")));
     let command = move |confirmed| Command::App(AppCommand::Delete { app: id, shown, confirmed });
     let confirm = if envs.is_empty() { Confirm::Never } else { Confirm::Always };
     Ok(GuardedAction::with(confirm, format!("apps delete {name}"), explained, command))
+}
+
+/// Data is deleted only by an act of its own.
+fn check_volumes(state: &State, envs: &Environments) -> Result<()> {
+    let checked = envs.iter().try_for_each(|(env, _)| state.env_has_no_volumes(*env));
+    checked.map_err(|rejection| would_be_refused(&rejection))
 }
 
 /// Fails if one command cannot delete so much.
@@ -48,10 +57,11 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
     let (state, EnvironmentRef { id: env, app, found, .. }) = (&write.state, env);
     let (shown, name) = (Content::of_env(state, env), format!("envs delete {}", state.env_label(env)));
     let after = format!("{app} stays, and the name {} is free in it at once", found.name);
-    let explained = explained(state, &vec![(env, found)], &shown, after);
+    let envs = vec![(env, found)];
+    let explained = check_volumes(state, &envs).map(|()| explained(state, &envs, &shown, after));
     let command = move |confirmed| Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed });
     let confirm = if state.is_idle(env) { Confirm::Never } else { Confirm::Always };
-    Ok(GuardedAction::with(confirm, name, Ok(explained), command))
+    Ok(GuardedAction::with(confirm, name, explained, command))
 }
 
 fn explained(state: &State, envs: &Environments, content: &Content, after: String) -> Shown {
@@ -101,6 +111,9 @@ fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     let routes: Vec<String> = state.routes_of(id).map(|(_, route)| route.matches.to_string()).collect();
     if !routes.is_empty() {
         will.push(format!("{label}: these routes end and are free: {}", routes.join(", ")));
+    }
+    if state.volumes.of_env(id).any(|(_, volume)| !volume.report.backups.is_empty()) {
+        will.push(format!("{label}: the backups of its deleted volumes stay: holdfast volumes list --all"));
     }
     let wanted: Vec<String> =
         state.wanted(env).iter().map(|(name, count)| format!("{count} of {name}")).collect();

@@ -5,6 +5,7 @@ use crate::resources::{
     apply::diff,
     deploys::{self, Snapshot},
     instances, releases, routes,
+    volumes::rows::Rows,
 };
 use api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
 use domain::{
@@ -31,6 +32,7 @@ pub(crate) fn of(snapshot: &Snapshot, env: &EnvironmentRef) -> EnvStatus {
         deploy: env.found.latest.and_then(|id| deploys::row(snapshot, id)),
         processes: processes(snapshot, env, &lines),
         routes: routes.filter_map(|(id, route)| routes::row(state, (&edges, observed), id, route)).collect(),
+        volumes: Rows { state, observed, now: *now }.of_env(env.id),
         converged: lines.iter().all(|line| line.severity == plan::Severity::Info),
         why: lines.iter().map(sentence).collect(),
         notes: notes(snapshot, env),

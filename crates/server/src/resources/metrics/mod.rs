@@ -5,6 +5,7 @@ mod cluster;
 mod configuration;
 mod nodes;
 mod overlay;
+mod volumes;
 
 use crate::core::metrics::Outcome;
 use crate::http::{ApiError, Http, Shared, refused};
@@ -43,6 +44,7 @@ fn write(http: &Shared, is_closed: bool) -> String {
     backup_figures(http, &mut page);
     configuration::figures(http, &mut page);
     certificates::figures(http, &mut page);
+    volumes::figures(http, &mut page);
     let help =
         "1 if the master key of this member opens nothing that is sealed: it is missing, or another one.";
     page.gauge("secrets_closed", help, u8::from(is_closed));

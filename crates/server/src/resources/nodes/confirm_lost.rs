@@ -2,7 +2,7 @@
 
 use crate::{
     http::{GuardedAction, Result, Shown, Write, bound, missing, refused},
-    resources::instances,
+    resources::{instances, volumes::warnings},
 };
 use api::{ActRequest, Code, Override};
 use domain::{
@@ -27,7 +27,8 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         let detail = format!("node {name} is not offline: its lease is not over");
         return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes drain {name}")));
     }
-    let held = || state.instances_on(id).map(|(_, found)| found).filter(|found| found.holds_memory());
+    let movable = || state.instances_on(id).filter(|(id, _)| state.volumes.of_instance(*id).next().is_none());
+    let held = || movable().map(|(_, found)| found).filter(|found| found.holds_memory());
     let unique = held().filter(|found| state.is_unique(found)).take(limits::ADOPT_NAMED).map(|found| {
         let label = state.env_label(found.env);
         format!(
@@ -36,11 +37,13 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         )
     });
     let live = held().filter(|found| found.is_live()).count();
+    let mut will = vec![
+        format!("its {live} instances are replaced where there is room, even if many nodes are silent"),
+        format!("if {name} returns, it stops the replaced instances and takes new ones"),
+    ];
+    will.extend(warnings::staying_on(state, id));
     Ok(Shown {
-        will: vec![
-            format!("its {live} instances are replaced where there is room, even if many nodes are silent"),
-            format!("if {name} returns, it stops the replaced instances and takes new ones"),
-        ],
+        will,
         touches: vec![format!("{name} ({id})")],
         irreversible: unique.collect(),
         overrides: vec![Override {

@@ -3,6 +3,7 @@
 use crate::{
     core::Core,
     heartbeats::{ForeignPlan, LogRef},
+    resources::volumes::warnings,
 };
 use api::ApartRow;
 use domain::{State, node_plans, plan::Observed};
@@ -19,6 +20,8 @@ pub(crate) struct Apart {
     pub(crate) silent: BTreeSet<NodeId>,
     /// The names of nodes that have not reported their plan.
     pub(crate) unheard: Vec<String>,
+    /// For the first nodes that have volumes which this log does not know, a text that says so.
+    pub(crate) unknown_volumes: Vec<String>,
 }
 
 pub(crate) fn known(core: &Core) -> Apart {
@@ -35,7 +38,7 @@ pub(crate) fn known(core: &Core) -> Apart {
     let heard = |id: &NodeId, role: &NodeRole| observations.has_reported(*id, *role);
     let unheard = state.nodes.iter().filter(|(id, node)| !node.roles.iter().all(|role| heard(id, role)));
     let unheard = unheard.map(|(_, node)| node.name.to_string()).collect();
-    Apart { rows, silent, unheard }
+    Apart { rows, silent, unheard, unknown_volumes: warnings::unknown(&state, &observed) }
 }
 
 /// The first of them, for the status of the cluster.

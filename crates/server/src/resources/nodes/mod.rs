@@ -25,11 +25,15 @@ use types::{Name, NodeId, Timestamp, TokenId, limits, plan::Capacity};
 /// `{node}`: by name or id.
 impl FromPath for NodeId {
     fn find(state: &Decided, _: &Caller, path: &PathParams) -> Result<Self> {
-        let text = &path["node"];
-        let by_name = text.parse::<Name>().ok().and_then(|name| state.node_names.get(&name).copied());
-        let by_id = || text.parse::<NodeId>().ok().filter(|id| state.nodes.contains_key(id));
-        by_name.or_else(by_id).ok_or_else(|| missing(format_args!("node {text}")))
+        named(state, &path["node"])
     }
+}
+
+/// A node by its name or id.
+pub(crate) fn named(state: &Decided, text: &str) -> Result<NodeId> {
+    let by_name = text.parse::<Name>().ok().and_then(|name| state.node_names.get(&name).copied());
+    let by_id = || text.parse::<NodeId>().ok().filter(|id| state.nodes.contains_key(id));
+    by_name.or_else(by_id).ok_or_else(|| missing(format_args!("node {text}")))
 }
 
 /// `GET /v1/nodes`
@@ -106,6 +110,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         endpoint: announced.map(|announced| announced.endpoint),
         public_key: announced.map(|announced| announced.key.to_string()),
         overlay_error: None,
+        unknown_volumes: super::volumes::warnings::unknown_on(state, observed, id),
         links: Vec::new(),
     }
 }

@@ -5,7 +5,8 @@
 use crate::{
     heartbeats::LogRef,
     http::{
-        Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned, log_relay::LogRequests,
+        Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned,
+        log_relay::{Ask, LogRequests},
         refused, streams,
     },
 };
@@ -252,8 +253,10 @@ impl Producer for Feed {
                 () = Self::wait_over(self.comes_over, &mut self.reported) => {}
                 log_request = log_request => {
                     // None if a newer stream of the same node has replaced this one.
-                    let log_request = log_request?;
-                    return Some(streams::message("logs", &self.held.to_string(), &log_request));
+                    return Some(match log_request? {
+                        Ask::Logs(ask) => streams::message("logs", &self.held.to_string(), &ask),
+                        Ask::Copy(ask) => streams::message("copy", &self.held.to_string(), &ask),
+                    });
                 }
                 () = tokio::time::sleep_until(pulse) => return Some(streams::ping()),
                 () = self.stopping.stopped() => return None,

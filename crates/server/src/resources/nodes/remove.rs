@@ -5,8 +5,10 @@
 //! must confirm that it is switched off.
 
 use crate::{
-    http::{GuardedAction, Result, Shown, Write, bound, missing, proof, refused},
-    resources::instances,
+    http::{
+        GuardedAction, Result, Shown, Write, bound, missing, proof, refused, submission::would_be_refused,
+    },
+    resources::{instances, volumes::warnings},
 };
 use api::{ActRequest, Code, Override};
 use domain::{
@@ -58,6 +60,7 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Shown
              their place; they are replaced on other nodes where there is room"
         ));
     }
+    will.extend(warnings::staying_on(state, id));
     if node.roles.contains(&NodeRole::Edge) {
         will.push(
             "its edge takes no new connection; the open ones go on while their instances do".to_owned(),
@@ -111,6 +114,7 @@ fn removing(state: &State, id: NodeId, node: &Node, observed: &Observed, content
         let detail = format!("node {name} is in use; it has to be disabled before it is removed");
         return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes disable {name}")));
     }
+    state.node_has_no_volumes(id).map_err(|rejection| would_be_refused(&rejection))?;
     let holds = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
     let (mut invariants, mut overrides) = (Vec::new(), Vec::new());
     match node.health {
@@ -139,7 +143,9 @@ fn removing(state: &State, id: NodeId, node: &Node, observed: &Observed, content
     Ok(Shown {
         will,
         touches: vec![format!("{name} ({id}), and no other node")],
-        irreversible: vec![format!("the id {id} is never used again")],
+        irreversible: warnings::going_with(state, id)
+            .chain([format!("the id {id} is never used again")])
+            .collect(),
         invariants,
         overrides,
         facts: instances::facts(state, state.instances_on(id)),

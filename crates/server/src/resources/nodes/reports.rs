@@ -10,7 +10,7 @@ use axum::extract::State;
 use domain::{Command, InstanceCommand};
 use std::collections::BTreeMap;
 use types::{
-    InstanceId, limits,
+    InstanceId, NodeId, limits,
     plan::{Change, Lease, NodeRole, Transition},
 };
 
@@ -47,12 +47,27 @@ pub(crate) async fn report(
 ) -> Result<Versioned<ReportAnswer>> {
     let node = caller.node()?;
     let ReportRequest { mut transitions } = request.json()?;
-    plans::check_role(&http.core.state(), node, NodeRole::Agent)?;
     if transitions.len() > limits::REPORT_BATCH {
         let detail =
             format!("{} transitions in one report; {} is the most", transitions.len(), limits::REPORT_BATCH);
         return Err(refused(Code::TooMany, detail));
     }
+    check_agent(&http, node)?;
+    transitions.iter_mut().for_each(shorten);
+    let accepted = highest(&transitions);
+    let event = submission::decide(
+        &http,
+        caller.actor(),
+        None,
+        Command::Instance(InstanceCommand::Report { node, transitions }),
+    )
+    .await?;
+    Ok(Versioned::new(event, ReportAnswer { accepted }))
+}
+
+/// Fails unless the node has an agent whose reports are about this log.
+pub(crate) fn check_agent(http: &Http, node: NodeId) -> Result<()> {
+    plans::check_role(&http.core.state(), node, NodeRole::Agent)?;
     // A log that was restored to an older state does not know these instances, and the agent must keep its reports. The
     // node's plan shows whether this is the case.
     if let Some(why) = http.core.foreign_plan_error(node) {
@@ -66,16 +81,7 @@ pub(crate) async fn report(
         let detail = "the node's agent still acts on a plan of another log";
         return Err(refused(Code::Unavailable, detail).with_hint("report it again under the new plan"));
     }
-    transitions.iter_mut().for_each(shorten);
-    let accepted = highest(&transitions);
-    let event = submission::decide(
-        &http,
-        caller.actor(),
-        None,
-        Command::Instance(InstanceCommand::Report { node, transitions }),
-    )
-    .await?;
-    Ok(Versioned::new(event, ReportAnswer { accepted }))
+    Ok(())
 }
 
 fn highest(transitions: &[Transition]) -> BTreeMap<InstanceId, u64> {

@@ -182,6 +182,7 @@ impl Plan {
             self.highest(),
         )];
         self.on_agents(state, &mut will);
+        will.extend(apart.unknown_volumes.iter().cloned());
         let edges = apart.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name);
         if edges.clone().next().is_some() {
             will.push(format!("{}: routes the {} routes of this log, and nothing else any more; agents stop nothing before edges have let go of it, for {} at most",named(edges),state.routes.len(),limits::ADOPT_EDGES,));

@@ -7,9 +7,10 @@ use log::{Batch, Log, MemoryLog};
 use rt::{OsRandom, SimClock};
 use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 use types::{
-    ByteSize, Epoch, EventId, MilliCpu, NodeId, OrgId, Timestamp, TokenId,
+    ByteSize, Epoch, EventId, MilliCpu, NodeId, OrgId, Timestamp, TokenId, VolumeId,
     history::Held,
     plan::{Capacity, Lease},
+    volume::{NodeVolumes, Usage},
 };
 
 const NODES: u64 = 1_000;
@@ -51,6 +52,7 @@ fn lease(nth: u64, role: NodeRole, running: u128) -> Lease {
         draining: Vec::new(),
         ports: Default::default(),
         images: None,
+        volumes: None,
     }
 }
 
@@ -112,6 +114,18 @@ async fn a_large_fleet_is_adopted_whole_and_shown_in_bounds() {
     let after = bound(&core, &state);
     assert_eq!(before["what it will do"], after["what it will do"], "the numbers are the same");
     assert_ne!(before, after, "and yet it stops another instance");
+}
+
+#[tokio::test]
+async fn volumes_that_this_log_does_not_know_are_named_in_bounds() {
+    let core = fleet().await;
+    let usage = (1..=100).map(|nth| (VolumeId::from_u128(nth), Usage::default())).collect();
+    let volumes = Some(NodeVolumes { usage, ..NodeVolumes::default() });
+    for nth in 1..=NODES {
+        renew(&core, &Lease { volumes: volumes.clone(), ..lease(nth, NodeRole::Agent, 20) }, nth);
+    }
+    let will = bound(&core, &core.state())["what it will do"].to_string();
+    assert_eq!(will.matches(&VolumeId::from_u128(1).to_string()).count(), limits::ADOPT_NAMED, "{will}");
 }
 
 #[tokio::test]

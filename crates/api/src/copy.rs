@@ -1,0 +1,305 @@
+//! Copies of files into and out of volumes.
+//!
+//! A copy is a tar archive in frames, which servers pass on unchanged. A frame is a byte for its kind, the length of its
+//! content in four bytes (big-endian), and the content. A stream without a last frame is broken, however its connection
+//! has ended.
+
+use crate::{Client, ClientError, NodeClient, client::Wire, operation::PathParams, routes};
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt, stream};
+use reqwest::{Method, RequestBuilder};
+use serde::{Deserialize, Serialize};
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    io::{self, BufWriter, Read, Write},
+    pin::pin,
+};
+use tokio::{sync::mpsc, time::timeout};
+use types::{VolumeId, limits};
+
+/// The media type of frames.
+pub const MEDIA: &str = "application/octet-stream";
+
+/// What a client asks for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct CopyQuery {
+    /// The path in the volume; its top if empty.
+    pub path: String,
+    /// Files get the owners that the archive names, not that of the directory that they are copied into.
+    pub keep_owners: bool,
+}
+
+/// Which way a copy goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Direction {
+    /// Into the volume.
+    In,
+    /// Out of it.
+    Out,
+}
+
+/// A request to an agent for a copy. It answers with frames, at the same path as for a log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyAsk {
+    /// The number to respond with.
+    pub ask: u64,
+    /// The volume.
+    pub volume: VolumeId,
+    /// Which way.
+    pub direction: Direction,
+    /// See [`CopyQuery::path`].
+    pub path: String,
+    /// See [`CopyQuery::keep_owners`].
+    pub keep_owners: bool,
+    /// The server that the client is connected to, if it is not the one that sends this.
+    pub server: Option<String>,
+}
+
+/// A part of a copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Frame {
+    /// Kind 0: bytes of the archive. Without any it keeps the connection open.
+    Data(Bytes),
+    /// Kind 1, last: all was sent, or all was stored.
+    End,
+    /// Kind 2, last: it has failed on the way.
+    Failed(String),
+    /// Kind 3, last: it was not begun.
+    Refused(String),
+}
+
+impl Frame {
+    fn encode(&self) -> Bytes {
+        let (kind, content) = match self {
+            Self::Data(bytes) => (0, &bytes[..]),
+            Self::End => (1, &[][..]),
+            Self::Failed(why) => (2, why.as_bytes()),
+            Self::Refused(why) => (3, why.as_bytes()),
+        };
+        let content = &content[..content.len().min(limits::VOLUME_COPY_PIECE)];
+        [&[kind][..], &(content.len() as u32).to_be_bytes(), content].concat().into()
+    }
+}
+
+/// Encodes frames, with empty ones between them in pauses: proxies close idle connections.
+pub fn encode(frames: mpsc::Receiver<Frame>) -> impl Stream<Item = Bytes> + Send + 'static {
+    stream::unfold(frames, |mut frames| async move {
+        let next = timeout(limits::STREAM_PING.into(), frames.recv()).await;
+        Some((next.unwrap_or(Some(Frame::Data(Bytes::new())))?.encode(), frames))
+    })
+}
+
+/// Reads the next frame. `buffer` has what was read beyond the last one.
+///
+/// # Errors
+/// Why the stream is broken.
+pub async fn next_frame<E: Display>(
+    bytes: &mut (impl Stream<Item = Result<Bytes, E>> + Unpin),
+    buffer: &mut BytesMut,
+) -> Result<Frame, String> {
+    loop {
+        if let Some(&[kind, a, b, c, d]) = buffer.first_chunk() {
+            let length = u32::from_be_bytes([a, b, c, d]) as usize;
+            if kind > 3 || length > limits::VOLUME_COPY_PIECE {
+                return Err("the stream is not in the frames of a copy".into());
+            }
+            if buffer.len() >= 5 + length {
+                let content = buffer.split_to(5 + length).freeze().slice(5..);
+                let text = || String::from_utf8_lossy(&content).into_owned();
+                return Ok(match kind {
+                    0 => Frame::Data(content),
+                    1 => Frame::End,
+                    2 => Frame::Failed(text()),
+                    _ => Frame::Refused(text()),
+                });
+            }
+        }
+        match timeout(limits::VOLUME_COPY_STALL.into(), bytes.next()).await {
+            Ok(Some(piece)) => buffer.extend_from_slice(&piece.map_err(|error| error.to_string())?),
+            Ok(None) => return Err("the stream broke off before its end".into()),
+            Err(_) => return Err(format!("nothing came for {}", limits::VOLUME_COPY_STALL)),
+        }
+    }
+}
+
+/// The frames of what `write` writes on a thread of its own. Its writes fail once the stream is dropped.
+pub fn produce(
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+) -> impl Stream<Item = Bytes> + Send + 'static {
+    let (sender, frames) = mpsc::channel(limits::ASK_PIECES);
+    std::thread::spawn(move || {
+        let mut writer = BufWriter::with_capacity(limits::VOLUME_COPY_PIECE, Sending(&sender));
+        let written = write(&mut writer).and_then(|()| writer.flush());
+        // After a failure, what is buffered must not make the archive look whole.
+        drop(writer.into_parts());
+        let last = written.map_or_else(|error| Frame::Failed(error.to_string()), |()| Frame::End);
+        let _nobody_reads = sender.blocking_send(last);
+    });
+    encode(frames)
+}
+
+struct Sending<'a>(&'a mpsc::Sender<Frame>);
+
+impl Write for Sending<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let piece = &bytes[..bytes.len().min(limits::VOLUME_COPY_PIECE)];
+        let sent = self.0.blocking_send(Frame::Data(Bytes::copy_from_slice(piece)));
+        sent.map(|()| piece.len()).map_err(|_| io::Error::other("the receiver of the copy is gone"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Gives `read` the content of frames, on a thread that may block, and waits for it.
+///
+/// # Errors
+/// Why the stream broke, its sender failed, or `read` failed.
+pub async fn consume<E: Display>(
+    bytes: impl Stream<Item = Result<Bytes, E>>,
+    read: impl FnOnce(&mut dyn Read) -> io::Result<()> + Send + 'static,
+) -> Result<(), String> {
+    let (sender, pieces) = mpsc::channel(limits::ASK_PIECES);
+    let reading = tokio::task::spawn_blocking(move || {
+        let mut reader = Receiving { pieces, piece: Bytes::new() };
+        read(&mut reader).and_then(|()| io::copy(&mut reader, &mut io::sink()))
+    });
+    let (mut bytes, mut buffer) = (pin!(bytes), BytesMut::new());
+    let received = loop {
+        match next_frame(&mut bytes, &mut buffer).await {
+            Ok(Frame::Data(piece)) => match sender.send(piece).await {
+                Ok(()) => {}
+                // `read` has failed.
+                Err(_) => break Ok(()),
+            },
+            Ok(Frame::End) => break Ok(()),
+            Ok(Frame::Failed(why) | Frame::Refused(why)) | Err(why) => break Err(why),
+        }
+    };
+    drop(sender);
+    let read = reading.await.map_err(|error| error.to_string())?;
+    received.and(read.map(drop).map_err(|error| error.to_string()))
+}
+
+struct Receiving {
+    pieces: mpsc::Receiver<Bytes>,
+    piece: Bytes,
+}
+
+impl Read for Receiving {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() {
+            let Some(piece) = self.pieces.blocking_recv() else { return Ok(0) };
+            self.piece = piece;
+        }
+        let length = into.len().min(self.piece.len());
+        self.piece.copy_to_slice(&mut into[..length]);
+        Ok(length)
+    }
+}
+
+fn upload(wire: &Wire, path: &str, frames: impl Stream<Item = Bytes> + Send + 'static) -> RequestBuilder {
+    let body = reqwest::Body::wrap_stream(frames.map(Ok::<_, Infallible>));
+    wire.open(Method::POST, path).header("content-type", MEDIA).body(body)
+}
+
+impl Client {
+    /// The frames of files of a volume, for [`consume`].
+    ///
+    /// # Errors
+    /// As any call.
+    pub async fn copy_out(
+        &self,
+        volume: PathParams<'_>,
+        query: &CopyQuery,
+    ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
+        let request = self.wire.open(Method::POST, &routes::VOLUME_COPY_OUT.filled(volume));
+        Ok(self.wire.bytes(self.wire.send(request.query(&[("path", &query.path)])).await?))
+    }
+
+    /// Sends frames from [`produce`] into a volume, and waits until their files are durable.
+    ///
+    /// # Errors
+    /// As any call.
+    pub async fn copy_in(
+        &self,
+        volume: PathParams<'_>,
+        query: &CopyQuery,
+        frames: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<(), ClientError> {
+        let request = upload(&self.wire, &routes::VOLUME_COPY_IN.filled(volume), frames);
+        self.wire.send(request.query(query)).await.map(drop)
+    }
+}
+
+impl NodeClient {
+    /// The server at which a copy waits. Only known ones get the node's credential.
+    fn wire_of(&self, ask: &CopyAsk) -> Result<Wire, ClientError> {
+        let own = self.wire();
+        match &ask.server {
+            None => Ok(own),
+            Some(server) if self.servers().contains(server) => {
+                Wire::new(server, own.secret, limits::CLIENT_ANSWER.into())
+            }
+            Some(server) => {
+                Err(ClientError::NotSent { server: server.clone(), why: "this node does not know it".into() })
+            }
+        }
+    }
+
+    /// Answers a request for a copy with frames: the files, or how storing them has ended.
+    ///
+    /// # Errors
+    /// As any call; *not found* if the client has left.
+    pub async fn answer_copy(
+        &self,
+        ask: &CopyAsk,
+        frames: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<(), ClientError> {
+        let wire = self.wire_of(ask)?;
+        wire.send(upload(&wire, &routes::ASK.filled(&[ask.ask]), frames)).await.map(drop)
+    }
+
+    /// The frames that a client sends into a volume.
+    ///
+    /// # Errors
+    /// As any call; *not found* if the client has left.
+    pub async fn copy_input(
+        &self,
+        ask: &CopyAsk,
+    ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
+        let wire = self.wire_of(ask)?;
+        let answer = wire.send(wire.open(Method::GET, &routes::ASK_INPUT.filled(&[ask.ask])));
+        let late = |_| ClientError::Unknown { server: wire.server.clone(), why: "it did not answer".into() };
+        Ok(wire.bytes(timeout(limits::CLIENT_ANSWER.into(), answer).await.map_err(late)??))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn read(bytes: &[u8]) -> Result<(), String> {
+        let pieces = bytes.chunks(3).map(|piece| Ok::<_, Infallible>(Bytes::copy_from_slice(piece)));
+        consume(stream::iter(pieces), |from| from.read_exact(&mut [0; 4])).await
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_is_cut_anywhere_is_an_error() {
+        let whole = produce(|to| to.write_all(b"some bytes")).collect::<Vec<_>>().await.concat();
+        assert_eq!(read(&whole).await, Ok(()));
+        for length in 0..whole.len() {
+            assert_eq!(read(&whole[..length]).await, Err("the stream broke off before its end".into()));
+        }
+    }
+
+    #[tokio::test]
+    async fn the_receiver_learns_why_the_sender_has_failed() {
+        let frames = produce(|to| to.write_all(b"some bytes").and(Err(io::Error::other("no such file"))));
+        assert_eq!(read(&frames.collect::<Vec<_>>().await.concat()).await, Err("no such file".into()));
+    }
+}

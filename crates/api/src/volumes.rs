@@ -1,0 +1,512 @@
+//! Volumes, their snapshots and backups, and the backup store of an org.
+//!
+//! In paths, `{volume}` is `NAME`, `NAME.REPLICA` or the id of a volume. A name means the volume that has it now.
+
+use crate::{
+    ClientError, NodeClient, PageQuery, SecretText,
+    pagination::{Cell, Column, Listed},
+    routes,
+};
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt};
+use types::{
+    ByteSize, DurationMs, InstanceId, Name, Timestamp, VolumeId,
+    manifest::BackupPolicy,
+    volume::{Backup, BackupStore, Failure, Handover, Snapshot, Task, TaskResult, VolumeReport},
+};
+use utoipa::ToSchema;
+
+/// So many reports fit in the largest request body, each with all the backups that can be kept.
+const REPORTS_PER_REQUEST: usize = 4;
+
+/// The variables that a backup store can have.
+pub const BACKUP_STORE_VARIABLES: [&str; 9] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT",
+    "AWS_ENDPOINT_URL",
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
+    "AWS_ALLOW_HTTP",
+];
+
+/// A volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VolumeRow {
+    /// Its id.
+    pub id: VolumeId,
+    /// `NAME`, or `NAME.REPLICA` for replicas other than the first.
+    pub name: String,
+    /// The app's name.
+    pub app: Name,
+    /// The environment's name.
+    pub env: Name,
+    /// The name of its node, or its id if the node was removed.
+    pub node: String,
+    /// Whether its node is online.
+    pub node_online: bool,
+    /// Its lifecycle state.
+    pub state: VolumeState,
+    /// When it was created.
+    pub created: Timestamp,
+    /// The size that was asked for.
+    pub size: ByteSize,
+    /// What its files take; absent while its node does not report it.
+    pub used: Option<ByteSize>,
+    /// What can still be written.
+    pub free: Option<ByteSize>,
+    /// What `used` rises by in a day.
+    pub growth_per_day: Option<ByteSize>,
+    /// When it will be full at that rate.
+    pub full_at: Option<Timestamp>,
+    /// Where it is mounted; absent if it is detached.
+    pub attachment: Option<VolumeAttachment>,
+    /// What its agent does with it now: `backing up, 40 %`.
+    pub activity: Option<String>,
+    /// When it is backed up and verified.
+    pub policy: Option<BackupPolicy>,
+    /// Its snapshots, oldest first.
+    pub snapshots: Vec<Snapshot>,
+    /// Its backups, oldest first. Lists have only the newest and the newest verified one.
+    pub backups: Vec<Backup>,
+    /// The backup that it was restored from; for a snapshot, the last proven one before that.
+    pub source: Option<Backup>,
+    /// The volume whose name it took, or takes when it is restored.
+    pub replaces: Option<VolumeId>,
+    /// The volume that took its name, or takes it when it is restored.
+    pub replaced_by: Option<VolumeId>,
+    /// The number of its backups.
+    pub backup_count: usize,
+    /// The last backup attempt, if it failed.
+    pub backup_failure: Option<Failure>,
+    /// The last verification, if it failed.
+    pub verify_failure: Option<Failure>,
+    /// The last change of its writer, with the gap.
+    pub handover: Option<Handover>,
+    /// Tasks without a result yet, by their numbers.
+    #[schema(value_type = Object)]
+    pub tasks: BTreeMap<u64, Task>,
+    /// Results of the newest tasks, by their numbers.
+    #[schema(value_type = Object)]
+    pub results: BTreeMap<u64, TaskResult>,
+    /// `last proven copy: 6 h old, restored in 41 s`, or `no proven copy`.
+    pub proven: String,
+    /// What is wrong with it, the most serious first. Empty if it is healthy.
+    pub problems: Vec<VolumeProblem>,
+}
+
+/// The lifecycle state of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeState {
+    /// Its node creates it.
+    Creating,
+    /// Its node fills it from a snapshot or a backup.
+    Restoring,
+    /// It could not be created or restored. Its node tries again.
+    Failed,
+    /// A process mounts it, but no instance has it now.
+    Attached,
+    /// An instance has it.
+    InUse,
+    /// No process mounts it. Its data is kept.
+    Detached,
+    /// Its file system is damaged. It is kept as it is.
+    Damaged,
+    /// Its node is offline.
+    NodeLost,
+    /// A restore has replaced it. It is kept, and never written again.
+    Fenced,
+    /// Its node has not removed it yet.
+    Deleting,
+    /// It is gone from its node. Its backups stay.
+    Deleted,
+}
+
+impl VolumeState {
+    /// Its name for people.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Creating => "creating",
+            Self::Restoring => "restoring",
+            Self::Failed => "failed",
+            Self::Attached => "attached",
+            Self::InUse => "in use",
+            Self::Detached => "detached",
+            Self::Damaged => "damaged",
+            Self::NodeLost => "node lost",
+            Self::Fenced => "fenced",
+            Self::Deleting => "deleting",
+            Self::Deleted => "deleted",
+        }
+    }
+}
+
+impl fmt::Display for VolumeState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// Where a volume is mounted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VolumeAttachment {
+    /// The process.
+    pub process: Name,
+    /// The path in its instance.
+    pub path: String,
+    /// The instance that has it, if one does.
+    pub instance: Option<InstanceId>,
+}
+
+/// Something that is wrong with a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VolumeProblem {
+    /// What is wrong.
+    pub what: String,
+    /// What to do next, ideally one command.
+    pub hint: String,
+}
+
+/// Which volumes of an org.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumesQuery {
+    /// Only those of this app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<Name>,
+    /// Only those of environments with this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub env: Option<Name>,
+    /// Also deleted ones, whose backups can still be restored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deleted: bool,
+    /// The `next` of the page before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// At most this many rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+}
+
+impl VolumesQuery {
+    /// The page that it asks for.
+    pub fn page(&self) -> PageQuery {
+        PageQuery { cursor: self.cursor.clone(), limit: self.limit, at_least: None }
+    }
+}
+
+/// Create an empty volume that is not attached. The receipt has its id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeRequest {
+    /// Its name within the environment.
+    pub name: Name,
+    /// Its size.
+    pub size: ByteSize,
+    /// The name or id of its node; absent means one that has room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+}
+
+/// Grow a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeGrowRequest {
+    /// Its new size.
+    pub size: ByteSize,
+}
+
+/// Mount a volume in a process, with a deploy of the same image. The receipt has the deploy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeAttachRequest {
+    /// The process.
+    pub process: Name,
+    /// The absolute path in its instances.
+    pub path: String,
+}
+
+/// Ask a volume's agent for a task. The receipt has its number, under which [`VolumeRow::results`] gets its result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeTaskRequest {
+    /// `"snapshot"`, `"backup"`, `"verify"` or `{"delete_snapshot": NUMBER}`.
+    #[schema(value_type = serde_json::Value)]
+    pub task: Task,
+}
+
+/// Restore a volume as a new one, which takes its name when it is ready. Without a source, the newest verified backup
+/// is restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeRestoreRequest {
+    /// The number of one of its snapshots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<u32>,
+    /// The id of a backup, or a prefix of it. With `repository`, absent means the latest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// The URL of a repository that this cluster has no record of. It is opened with the secrets of the org's store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
+    /// Accept a backup in `repository` that another cluster made.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub foreign: bool,
+    /// The name or id of the node of the new volume; absent means the node of the old one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// The size of the new volume, if it is to be larger. A name that is new and in no manifest needs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<ByteSize>,
+    /// The reason, recorded in the log.
+    #[serde(default)]
+    pub reason: String,
+    /// The acknowledgement text from the explanation, for each invariant that the act overrides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acknowledge: Vec<String>,
+}
+
+/// Delete a volume with its snapshots.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeDeleteRequest {
+    /// Delete it although it has no verified backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+    /// The reason, recorded in the log.
+    #[serde(default)]
+    pub reason: String,
+    /// The acknowledgement text from the explanation, for each invariant that the act overrides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acknowledge: Vec<String>,
+}
+
+/// Set where an org's volumes are backed up to. What is absent stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupStoreRequest {
+    /// An absolute directory that each node has, or `s3://BUCKET/PREFIX`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// The password of the repositories. A first store without one gets a generated one, which is returned only once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<SecretText>,
+    /// Variables of S3 to set, such as `AWS_ENDPOINT` and `AWS_ACCESS_KEY_ID`. An empty value removes one, and a new
+    /// key removes the session token of the old one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub credentials: BTreeMap<String, SecretText>,
+}
+
+/// Change the URL, the endpoint or the password of a store that holds backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupStoreReplaceRequest {
+    /// What changes.
+    pub store: BackupStoreRequest,
+    /// The reason, recorded in the log.
+    #[serde(default)]
+    pub reason: String,
+    /// The acknowledgement text from the explanation, for each invariant that the act overrides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acknowledge: Vec<String>,
+}
+
+/// The backup store of an org, without its secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupStoreRow {
+    /// A directory, or `s3://BUCKET/PREFIX`. Each volume has a repository below it, named by its id.
+    pub url: String,
+    /// The number of known backups in it.
+    pub backups: usize,
+    /// Who set it.
+    pub by: String,
+    /// When it was set.
+    pub at: Timestamp,
+}
+
+/// An agent's reports of its volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VolumeReports {
+    /// The reports, by the ids of the volumes.
+    #[schema(value_type = Object)]
+    pub volumes: BTreeMap<VolumeId, VolumeReport>,
+}
+
+/// The backup store of a volume, for the volume's node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeBackupStore {
+    /// The store with its secrets; none if the org has none.
+    #[schema(value_type = Option<Object>)]
+    pub store: Option<BackupStore>,
+}
+
+impl NodeClient {
+    /// Reports volumes of this node. They are durable when this succeeds; reports of unknown volumes are ignored.
+    ///
+    /// # Errors
+    /// As any call; repeating a report is harmless.
+    pub async fn report_volumes(
+        &self,
+        reports: &BTreeMap<VolumeId, VolumeReport>,
+    ) -> Result<(), ClientError> {
+        let wire = self.wire();
+        let mut reports = reports.clone().into_iter().peekable();
+        while reports.peek().is_some() {
+            let body = VolumeReports { volumes: reports.by_ref().take(REPORTS_PER_REQUEST).collect() };
+            wire.send(wire.call(Method::POST, routes::NODE_VOLUMES.path()).json(&body)).await?;
+        }
+        Ok(())
+    }
+
+    /// The backup store for a volume on this node; `None` if its org has none.
+    ///
+    /// # Errors
+    /// As any call; *not found* if the volume is not active on this node.
+    pub async fn backup_store(&self, volume: VolumeId) -> Result<Option<BackupStore>, ClientError> {
+        let (wire, path) = (self.wire(), routes::NODE_BACKUP_STORE.filled(&[volume]));
+        wire.json(wire.call(Method::GET, &path)).await.map(|NodeBackupStore { store }| store)
+    }
+}
+
+impl VolumeRow {
+    /// Its newest verified backup, or else the verified one that it was restored from.
+    pub fn last_proven(&self) -> Option<&Backup> {
+        self.backups.iter().rev().chain(&self.source).find(|backup| backup.proof.is_some())
+    }
+
+    /// What is known of it, as labels and texts for people.
+    pub fn facts(&self, now: Timestamp) -> Vec<(&'static str, String)> {
+        let growth = self.growth_per_day.map(|growth| match self.full_at {
+            Some(at) => format!("{} a day; full on {:.10}", rounded_size(growth), at.to_string()),
+            None => format!("{} a day", rounded_size(growth)),
+        });
+        let attached = self.attachment.as_ref().map(|VolumeAttachment { process, path, instance }| {
+            let instance = instance.map_or(String::new(), |instance| format!(" ({instance})"));
+            format!("{path} in {process}{instance}")
+        });
+        let policy = self.policy.as_ref().map_or("not scheduled".to_owned(), |policy| {
+            format!(
+                "every {}, {} kept, verified every {}",
+                policy.every,
+                policy.keep,
+                policy.verify_interval()
+            )
+        });
+        let handover = self.handover.map(|Handover { at, gap, .. }| {
+            format!("{} ago, with a gap of {}", rounded_duration(now.since(at)), rounded_duration(gap))
+        });
+        let facts = [
+            ("Id", Some(self.id.to_string())),
+            ("State", Some(self.state.to_string())),
+            ("Activity", self.activity.clone()),
+            ("Node", Some(self.node.clone())),
+            ("Attached", attached),
+            ("Size", Some(self.size.to_string())),
+            ("Used", self.usage()),
+            ("Growth", growth),
+            ("Hand-over", handover),
+            ("Backups", Some(policy)),
+        ];
+        facts.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
+    }
+
+    /// How full it is: `1.2 GiB (12 %)`.
+    pub fn usage(&self) -> Option<String> {
+        let (used, free) = (self.used?.bytes(), self.free?.bytes());
+        let percent = u128::from(used) * 100 / (u128::from(used) + u128::from(free)).max(1);
+        Some(format!("{} ({percent} %)", rounded_size(self.used?)))
+    }
+}
+
+/// `6 h old, restored in 41 s`, if the backup is verified.
+pub fn proven_copy(backup: &Backup, now: Timestamp) -> Option<String> {
+    let age = rounded_duration(now.since(backup.at));
+    Some(format!("{age} old, restored in {}", rounded_duration(backup.proof?.restored_in)))
+}
+
+/// A duration in its largest fitting unit, rounded down: `350 ms`, `41 s`, `6 h`.
+pub fn rounded_duration(duration: DurationMs) -> String {
+    let ms = duration.as_ms();
+    match ms / 1000 {
+        0 => format!("{ms} ms"),
+        seconds @ 1..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} d", seconds / 86_400),
+    }
+}
+
+/// A size in its largest fitting unit, with one decimal: `1.2 GiB`.
+pub fn rounded_size(size: ByteSize) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let Some((shift, unit)) = units.into_iter().find(|(shift, _)| size.bytes() >> shift > 0) else {
+        return format!("{} B", size.bytes());
+    };
+    let tenths = (u128::from(size.bytes()) * 10) >> shift;
+    format!("{}.{} {unit}", tenths / 10, tenths % 10)
+}
+
+impl Listed for VolumeRow {
+    const EMPTY: &'static str =
+        "no volumes; add [[volumes]] to a manifest, or: holdfast volumes create NAME --size SIZE";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Volume", |volume, _| Cell::text(&volume.name)),
+        ("Environment", |volume, _| Cell::Environments(vec![(volume.app.clone(), volume.env.clone())])),
+        ("Node", |volume, _| Cell::text(&volume.node)),
+        ("State", |volume, _| Cell::text(volume.state)),
+        ("Size", |volume, _| Cell::text(volume.size)),
+        ("Used", |volume, _| Cell::maybe(volume.usage())),
+        ("Full in", |volume, now| Cell::maybe(volume.full_at.map(|at| rounded_duration(at.since(now))))),
+        ("Last proven copy", |volume, now| {
+            let proven = volume.last_proven().and_then(|backup| proven_copy(backup, now));
+            Cell::text(proven.as_deref().unwrap_or("none"))
+        }),
+        ("Id", |volume, _| Cell::id(volume.id)),
+        ("Why", |volume, _| Cell::maybe(volume.problems.first().map(|problem| &problem.what))),
+    ];
+}
+
+impl Listed for Snapshot {
+    const EMPTY: &'static str = "no snapshots";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Snapshot", |snapshot, _| Cell::text(snapshot.number)),
+        ("Taken", |snapshot, _| Cell::Time(snapshot.at)),
+        ("Before release", |snapshot, _| Cell::maybe(snapshot.before_release)),
+        ("Reserved", |snapshot, _| Cell::text(rounded_size(snapshot.size))),
+        ("Pause", |snapshot, _| Cell::text(rounded_duration(snapshot.pause))),
+    ];
+}
+
+impl Listed for Backup {
+    const EMPTY: &'static str = "no backups";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Backup", |backup, _| Cell::id(backup.id.get(..8).unwrap_or(&backup.id))),
+        ("Taken", |backup, _| Cell::Time(backup.at)),
+        ("Added", |backup, _| Cell::text(rounded_size(backup.added))),
+        ("Took", |backup, _| Cell::text(rounded_duration(backup.took))),
+        ("Proven", |backup, _| backup.proof.map_or(Cell::None, |proof| Cell::Ago(proof.at))),
+        ("Restored in", |backup, _| {
+            Cell::maybe(backup.proof.map(|proof| rounded_duration(proof.restored_in)))
+        }),
+        ("Repository", |backup, _| Cell::id(&backup.repository)),
+    ];
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_and_sizes_are_rounded_down_in_their_unit() {
+        let durations = [(350, "350 ms"), (41_900, "41 s"), (120_000, "2 min"), (23_000_000, "6 h")];
+        for (ms, text) in durations {
+            assert_eq!(rounded_duration(DurationMs::from_ms(ms)), text);
+        }
+        for (bytes, text) in [(0, "0 B"), (1536, "1.5 KiB"), ((1 << 30) - 1, "1023.9 MiB")] {
+            assert_eq!(rounded_size(ByteSize::from_bytes(bytes)), text);
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Copies into and out of volumes, relayed like logs: see [`api::copy`] for their frames.
+//!
+//! ```text
+//!   client ─POST copy-out or copy-in─▶ ask n ──"copy" on the agent's stream──▶ agent
+//!   client ◀── files, or the outcome ◀── bounded pipe ◀──POST /asks/n───────── agent
+//!   client ─── files for copy-in ──────▶ bounded pipe ───GET /asks/n/input───▶ agent
+//! ```
+//! Servers cannot forward streams. If the agent is connected to another one, that passes the ask on, and the agent comes
+//! to this server with its answer.
+
+use super::VolumeRef;
+use crate::cluster::{Cluster, Forwarded};
+use crate::http::{
+    Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
+    StreamPermit,
+    layers::{audit::Attempt, forwarding},
+    log_relay::Ask,
+    missing, refused, streams,
+};
+use api::{
+    Code, ServerAddress,
+    copy::{self, CopyAsk, CopyQuery, Direction, Frame},
+};
+use axum::{
+    body::BodyDataStream,
+    extract::{Request, State},
+    http::{StatusCode, request::Parts},
+    response::{IntoResponse, Response},
+};
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, stream, stream::FuturesUnordered};
+use std::convert::Infallible;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+use types::{NodeId, limits};
+
+/// The header with the number of an ask that one server has another pass on.
+const ASK: &str = "holdfast-ask";
+
+/// A copy that a client has asked for.
+struct Copy {
+    node: NodeId,
+    node_name: String,
+    ask: CopyAsk,
+}
+
+/// `POST …/volumes/{volume}/copy-out`
+pub(crate) async fn out(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    path: PathParams,
+    Query(query): Query<CopyQuery>,
+    parts: Parts,
+) -> Result<Response> {
+    let copy = Copy::new(&http, &caller, &path, query, Direction::Out)?;
+    if let Some(Forwarded { by }) = parts.extensions.get().copied() {
+        return copy.pass_on(&http, by, &parts);
+    }
+    let permit = http.streams.take()?;
+    let pieces = copy.begin(&http, parts).await?;
+    Ok(respond(Relayed { http, caller, stopping, pieces, _permit: permit }))
+}
+
+/// `POST …/volumes/{volume}/copy-in`: answers when the files are durable.
+pub(crate) async fn into(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    path: PathParams,
+    Query(query): Query<CopyQuery>,
+    request: Request,
+) -> Result<Response> {
+    let (parts, body) = request.into_parts();
+    let mut body = Draining(Some(body.into_data_stream()));
+    let copy = Copy::new(&http, &caller, &path, query, Direction::In)?;
+    if let Some(Forwarded { by }) = parts.extensions.get().copied() {
+        return copy.pass_on(&http, by, &parts);
+    }
+    let _permit = http.streams.take()?;
+    let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
+    let answer = copy.begin(&http, parts).await?;
+    let upload = async {
+        while let Some(piece) = body.next().await.filter(|_| caller.lives(&http)) {
+            if input.send(piece).await.is_err() {
+                break;
+            }
+        }
+        // The agent notices if frames are missing.
+        drop(input);
+        std::future::pending().await
+    };
+    let last = tokio::select! {
+        last = last_frame(answer) => last,
+        never = upload => never,
+        () = stopping.stopped() => Err("the server is stopping".into()),
+    };
+    let again = "files that arrived whole are in the volume; the same command copies all again";
+    match last {
+        Ok(Frame::Refused(why)) => Err(refused(Code::Conflict, why)),
+        Ok(Frame::Failed(why)) => Err(refused(Code::VolumeFailed, why).with_hint(again)),
+        Ok(_) => Ok(StatusCode::NO_CONTENT.into_response()),
+        Err(why) => {
+            let detail =
+                format!("the agent on node {} did not say how the copy ended: {why}", copy.node_name);
+            Err(refused(Code::UnknownOutcome, detail).with_hint(again))
+        }
+    }
+}
+
+/// `GET /v1/node/asks/{ask}/input`
+pub(crate) async fn input(
+    State(http): State<Http>,
+    caller: Caller,
+    stopping: Stopping,
+    Path(ask): Path<u64>,
+) -> Result<Response> {
+    let permit = http.streams.take()?;
+    let pieces = http.log_relay.take_input(ask, caller.node()?);
+    let pieces = pieces.ok_or_else(|| missing(format_args!("ask {ask}")))?;
+    Ok(respond(Relayed { http, caller, stopping, pieces, _permit: permit }))
+}
+
+impl Copy {
+    fn new(
+        http: &Http,
+        caller: &Caller,
+        path: &PathParams,
+        query: CopyQuery,
+        direction: Direction,
+    ) -> Result<Self> {
+        let state = http.core.state();
+        let VolumeRef { id: volume, found, .. } = VolumeRef::find(&state, caller, path)?;
+        let node = state.nodes.get(&found.node).filter(|_| !found.is_gone());
+        let node_name = node.ok_or_else(|| missing(format_args!("volume {}", found.label)))?.name.to_string();
+        let CopyQuery { path, keep_owners } = query;
+        let ask =
+            CopyAsk { ask: http.log_relay.number(), volume, direction, path, keep_owners, server: None };
+        Ok(Self { node: found.node, node_name, ask })
+    }
+
+    /// Sends the ask to the agent, and waits until it begins to answer.
+    async fn begin(&self, http: &Http, mut parts: Parts) -> Result<mpsc::Receiver<Bytes>> {
+        let (begun, begins) = oneshot::channel();
+        let (pieces, answer) = mpsc::channel(limits::ASK_PIECES);
+        let _withdraw = http.log_relay.register_as(self.ask.ask, self.node, begun, pieces);
+        let no_answer = |why: &str| {
+            let detail = format!("the agent on node {} {why}, so nothing was copied", self.node_name);
+            refused(Code::Unavailable, detail).with_hint("holdfast nodes")
+        };
+        let asked = async {
+            if let Err(why) = http.log_relay.tell(self.node, Ask::Copy(self.ask.clone())) {
+                let cluster = http.cluster.as_ref().ok_or_else(|| no_answer(why))?;
+                parts.headers.insert(ASK, self.ask.ask.into());
+                ask_others(cluster, parts).await.ok_or_else(|| no_answer(why))?;
+            }
+            begins.await.map_err(|_| no_answer("gave no answer"))
+        };
+        let late = |_| no_answer(&format!("did not answer this server within {}", limits::ASK_WAIT));
+        timeout(limits::ASK_WAIT.into(), asked).await.map_err(late)??;
+        Ok(answer)
+    }
+
+    /// Sends the ask of the server `by` to the agent, if that is connected here.
+    fn pass_on(self, http: &Http, by: NodeId, parts: &Parts) -> Result<Response> {
+        // That server's journal has the line.
+        Attempt::is_written(parts);
+        let ask = parts.headers.get(ASK).and_then(|ask| ask.to_str().ok()?.parse().ok());
+        let member = http.cluster.as_ref().and_then(|cluster| cluster.log().status().members.remove(&by));
+        let place = member.and_then(|member| member.api.parse::<ServerAddress>().ok());
+        let is_it =
+            |known: &String| known.split('#').next() == place.as_ref().map(|place| place.url.as_str());
+        let server = crate::resources::cluster::reached(http).into_iter().find(is_it);
+        let (Some(ask), Some(_)) = (ask, &server) else {
+            return Err(refused(Code::Unavailable, "agents do not know the address of that server"));
+        };
+        let told = http.log_relay.tell(self.node, Ask::Copy(CopyAsk { ask, server, ..self.ask }));
+        told.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
+    }
+}
+
+/// Forwards the head of a request to all other servers; none if no one has passed its ask on.
+async fn ask_others(cluster: &Cluster, parts: Parts) -> Option<()> {
+    let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
+    let others = status.members.keys().filter(|node| **node != status.own);
+    let mut asked: FuturesUnordered<_> =
+        others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();
+    while !asked.next().await?.is_ok_and(|answer| answer.status().is_success()) {}
+    Some(())
+}
+
+async fn last_frame(mut answer: mpsc::Receiver<Bytes>) -> std::result::Result<Frame, String> {
+    let mut bytes = stream::poll_fn(|context| answer.poll_recv(context)).map(Ok::<_, Infallible>);
+    let mut buffer = BytesMut::new();
+    loop {
+        match copy::next_frame(&mut bytes, &mut buffer).await? {
+            Frame::Data(_) => {}
+            last => return Ok(last),
+        }
+    }
+}
+
+/// A body that is read for a while longer when it is dropped. Closing the connection would keep a client that still sends
+/// from reading the answer.
+struct Draining(Option<BodyDataStream>);
+
+impl Draining {
+    async fn next(&mut self) -> Option<Bytes> {
+        self.0.as_mut()?.next().await?.ok()
+    }
+}
+
+impl Drop for Draining {
+    fn drop(&mut self) {
+        let Some(mut body) = self.0.take() else { return };
+        let rest = async move { while let Some(Ok(_)) = body.next().await {} };
+        tokio::spawn(timeout(limits::ASK_WAIT.into(), rest));
+    }
+}
+
+/// Pieces on their way to a client or an agent.
+struct Relayed {
+    http: Http,
+    caller: Caller,
+    stopping: Stopping,
+    pieces: mpsc::Receiver<Bytes>,
+    _permit: StreamPermit,
+}
+
+impl Producer for Relayed {
+    /// The next piece; none when the sender has ended, the server stops, or the credential is no longer valid.
+    async fn next(&mut self) -> Option<Bytes> {
+        tokio::select! {
+            piece = timeout(limits::VOLUME_COPY_STALL.into(), self.pieces.recv()) => {
+                piece.ok()?.filter(|_| self.caller.lives(&self.http))
+            }
+            () = self.stopping.stopped() => None,
+        }
+    }
+}
+
+fn respond(relayed: Relayed) -> Response {
+    streams::unbuffered(copy::MEDIA, streams::pieces(relayed))
+}

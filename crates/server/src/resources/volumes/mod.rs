@@ -1,0 +1,208 @@
+//! Volumes: list, create, grow, attach and detach, and tasks for their agents.
+//!
+//! Usage and room come from leases, which only the leader has. So it answers these reads too.
+
+pub(crate) mod acts;
+pub(crate) mod copy;
+pub(crate) mod node;
+pub(crate) mod rows;
+pub(crate) mod store;
+pub(crate) mod warnings;
+
+use super::{
+    apply::{self, diff},
+    environments::EnvironmentRef,
+    nodes,
+};
+use crate::http::{Caller, FromPath, Http, Order, PathParams, Read, Result, Write, missing, page, refused};
+use api::{
+    ApplyRequest, Code, Page, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow,
+    VolumeTaskRequest, VolumesQuery,
+};
+use domain::{
+    Command, State,
+    state::Release,
+    volumes::{Rooms, Volume, VolumeCommand},
+};
+use rows::Rows;
+use std::sync::Arc;
+use types::{
+    Name, OrgId, VolumeId,
+    manifest::{self, Manifest},
+};
+
+/// A volume that a path names.
+pub(crate) struct VolumeRef {
+    pub(crate) env: EnvironmentRef,
+    pub(crate) id: VolumeId,
+    pub(crate) found: Arc<Volume>,
+}
+
+impl FromPath for VolumeRef {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let VolumeName { env, name, replica, id } = VolumeName::find(state, caller, path)?;
+        let id = id.or_else(|| Some(state.volumes.named(env.id, &name, replica)?.0));
+        match id.and_then(|id| Some((id, state.volumes.get(id)?.clone()))) {
+            Some((id, found)) => Ok(Self { env, id, found }),
+            None => Err(no_volume(&env, path)),
+        }
+    }
+}
+
+/// A name in an environment, which no volume needs to have.
+pub(crate) struct VolumeName {
+    env: EnvironmentRef,
+    name: Name,
+    replica: u32,
+    /// The volume, if the path has its id.
+    id: Option<VolumeId>,
+}
+
+impl FromPath for VolumeName {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let (env, text) = (EnvironmentRef::find(state, caller, path)?, &path["volume"]);
+        let by_id = || {
+            let id = text.parse().ok()?;
+            // The backups of a deleted environment are reached through any other of the org.
+            let is_orphan = |volume: &Volume| volume.org == env.org && !state.envs.contains_key(&volume.env);
+            let volume = state.volumes.get(id).filter(|volume| volume.env == env.id || is_orphan(volume))?;
+            Some((volume.name.clone(), volume.replica, Some(id)))
+        };
+        let by_name = || {
+            let (name, replica) = text.split_once('.').unwrap_or((text, "0"));
+            Some((name.parse().ok()?, replica.parse().ok()?, None))
+        };
+        let (name, replica, id) = by_id().or_else(by_name).ok_or_else(|| no_volume(&env, path))?;
+        Ok(Self { env, name, replica, id })
+    }
+}
+
+fn no_volume(env: &EnvironmentRef, path: &PathParams) -> crate::http::ApiError {
+    missing(format_args!("volume {} of {}/{}", &path["volume"], env.app, env.found.name))
+        .with_hint("holdfast volumes list")
+}
+
+/// The room on the nodes, by their newest leases.
+fn rooms(http: &Http) -> Rooms {
+    Rooms::of(&http.core.heartbeats().snapshot())
+}
+
+/// `GET /v1/orgs/{org}/volumes`
+pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<VolumeRow>> {
+    let (VolumesQuery { app, env, deleted, .. }, (observed, now)) = (&read.query, read.http.core.observed());
+    let is_wanted = |volume: &Volume| {
+        let fits = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
+        (volume.org == org && (*deleted || !volume.is_gone()))
+            && rows::place(volume).is_some_and(|place| fits(app, &place.0) && fits(env, &place.1))
+    };
+    let wanted = read.state.volumes.all.iter().filter(|(_, volume)| is_wanted(volume));
+    let keyed = wanted.map(|(id, volume)| (format!("{} {id}", volume.label), (*id, volume)));
+    let Page { rows, next } = page(keyed, &read.query.page(), Order::Ascending);
+    let source = Rows { state: &read.state, observed: &observed, now };
+    Ok(Page { rows: rows.into_iter().filter_map(|(id, volume)| source.short(id, volume)).collect(), next })
+}
+
+/// `GET …/volumes/{volume}`
+pub(crate) async fn show(read: Read, volume: VolumeRef) -> Result<VolumeRow> {
+    let (observed, now) = read.http.core.observed();
+    let row = Rows { state: &read.state, observed: &observed, now }.full(volume.id, &volume.found);
+    row.ok_or_else(|| no_volume(&volume.env, &read.path))
+}
+
+/// `POST …/volumes`
+pub(crate) async fn create(write: Write<VolumeRequest>, env: EnvironmentRef) -> Result<Command> {
+    let VolumeRequest { name, size, node } = write.body;
+    let node = node.map(|text| nodes::named(&write.state, &text)).transpose()?;
+    let rooms = rooms(&write.http);
+    Ok(Command::Volume(VolumeCommand::Create { env: env.id, name, replica: 0, size, node, rooms }))
+}
+
+/// `POST …/volumes/{volume}/grow`
+pub(crate) async fn grow(write: Write<VolumeGrowRequest>, volume: VolumeRef) -> Result<Command> {
+    let (size, rooms) = (write.body.size, rooms(&write.http));
+    Ok(Command::Volume(VolumeCommand::Grow { volume: volume.id, size, rooms }))
+}
+
+/// `POST …/volumes/{volume}/tasks`
+pub(crate) async fn request(write: Write<VolumeTaskRequest>, volume: VolumeRef) -> Result<Command> {
+    Ok(Command::Volume(VolumeCommand::Request { volume: volume.id, task: write.body.task }))
+}
+
+/// `POST …/volumes/{volume}/attach`: deploys the current manifest with an entry for the volume.
+pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef) -> Result<Command> {
+    let (state, VolumeRef { env, id, found }) = (&write.state, volume);
+    let (VolumeAttachRequest { process, path }, name) = (write.body, &found.name);
+    check_holds_name(state, Some(id), found.replica)?;
+    let release = current_release(state, &env)?;
+    let mut manifest = (*release.manifest).clone();
+    if !manifest.processes.contains_key(&process) {
+        return Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment")));
+    }
+    match manifest.volumes.iter().find(|declared| declared.name == *name) {
+        Some(declared) if declared.process == process && declared.path == path => {}
+        Some(declared) => {
+            let detail = format!("volume {name} is attached to {} at {}", declared.process, declared.path);
+            return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast volumes detach {name}")));
+        }
+        None => manifest.volumes.push(manifest::Volume {
+            name: name.clone(),
+            owner: last_owner(state, &env, name, &process),
+            process,
+            path,
+            size: found.size,
+            backup: found.backup.clone(),
+            snapshot: found.snapshot.clone(),
+        }),
+    }
+    let request = changed(&env, manifest)?;
+    apply::check_volumes(&write.http, env.org, &request)?;
+    Ok(apply::command(&write.http, env.org, request, release.image.clone()).await)
+}
+
+/// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume's entry.
+pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> {
+    let (state, VolumeName { env, name, replica, id }) = (&write.state, volume);
+    check_holds_name(state, id, replica)?;
+    let release = current_release(state, &env)?;
+    let mut manifest = (*release.manifest).clone();
+    manifest.volumes.retain(|declared| declared.name != name);
+    if manifest == *release.manifest && state.volumes.named(env.id, &name, replica).is_none() {
+        return Err(no_volume(&env, &write.path));
+    }
+    Ok(apply::command(&write.http, env.org, changed(&env, manifest)?, release.image.clone()).await)
+}
+
+/// A manifest names a volume for all replicas, and means the volume that has the name now.
+fn check_holds_name(state: &State, id: Option<VolumeId>, replica: u32) -> Result<()> {
+    let detail = if replica > 0 {
+        "the volumes of all replicas are attached and detached together".to_owned()
+    } else if let Some(id) = id.filter(|id| !state.volumes.get(*id).is_some_and(|it| it.is_current())) {
+        format!("volume {id} is fenced, deleted or still being restored")
+    } else {
+        return Ok(());
+    };
+    Err(refused(Code::Conflict, detail).with_hint("name the volume as the manifest does"))
+}
+
+/// The owner that the process last had the volume with.
+fn last_owner(state: &State, env: &EnvironmentRef, name: &Name, process: &Name) -> Option<String> {
+    let releases = env.found.releases.iter().filter_map(|id| state.releases.get(id));
+    let declared = releases.filter_map(|release| {
+        let mut volumes = release.manifest.volumes.iter();
+        Some((release.number, volumes.find(|it| it.name == *name && it.process == *process)?))
+    });
+    declared.max_by_key(|(number, _)| *number)?.1.owner.clone()
+}
+
+fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Release> {
+    diff::target(state, &env.found).ok_or_else(|| {
+        let detail = format!("{}/{} has no release yet", env.app, env.found.name);
+        refused(Code::Conflict, detail).with_hint("holdfast apply")
+    })
+}
+
+/// The request to apply a changed manifest. Its image stays pinned, so a tag that has moved changes nothing.
+fn changed(env: &EnvironmentRef, manifest: Manifest) -> Result<ApplyRequest> {
+    apply::check(&manifest)?;
+    Ok(ApplyRequest { env: env.found.name.clone(), manifest, take_ports: Default::default(), digest: None })
+}

@@ -1,0 +1,43 @@
+//! What agents send and ask about their volumes. A node reaches only its own.
+
+use super::store;
+use crate::{
+    http::{Caller, Http, RawRequest, Read, Result, missing, refused, submission},
+    resources::nodes::reports,
+};
+use api::{Code, NodeBackupStore, VolumeReports};
+use axum::{extract::State, http::StatusCode};
+use domain::{Command, volumes::VolumeCommand};
+use futures_util::future::join_all;
+use types::{limits, volume::DesiredVolume};
+
+/// `POST /v1/node/volumes`: durable when it is answered. A report that is refused does not hold up the others.
+pub(crate) async fn report(
+    State(http): State<Http>,
+    caller: Caller,
+    request: RawRequest,
+) -> Result<StatusCode> {
+    let node = caller.node()?;
+    let VolumeReports { volumes } = request.json()?;
+    reports::check_agent(&http, node)?;
+    if volumes.len() > limits::REPORT_BATCH {
+        let detail =
+            format!("too many volumes in one report: {} (maximum {})", volumes.len(), limits::REPORT_BATCH);
+        return Err(refused(Code::TooMany, detail));
+    }
+    let decisions = volumes.into_iter().map(|(volume, report)| {
+        let command = Command::Volume(VolumeCommand::Report { node, volume, report: Box::new(report) });
+        submission::decide(&http, caller.actor(), None, command)
+    });
+    join_all(decisions).await.into_iter().try_for_each(|decided| decided.map(drop))?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `GET /v1/node/volumes/{volume}/backup-store`. A fenced volume has none, since nothing may write its repository.
+pub(crate) async fn backup_store(read: Read, (): ()) -> Result<NodeBackupStore> {
+    let (node, text) = (read.caller.node()?, &read.path["volume"]);
+    let volume = text.parse().ok().and_then(|id| read.state.volumes.get(id));
+    let volume = volume.filter(|volume| volume.node == node && volume.desired == DesiredVolume::Active);
+    let org = volume.ok_or_else(|| missing(format_args!("active volume {text}, on this node,")))?.org;
+    Ok(NodeBackupStore { store: store::open(&read.http, &read.state, org).await? })
+}

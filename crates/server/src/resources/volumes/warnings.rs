@@ -1,0 +1,129 @@
+//! What applying a manifest, or an act on a node, means for volumes.
+
+use super::rows::{handle, node_name};
+use crate::resources::apply::diff;
+use domain::{State, plan::Observed, state::Release};
+use types::{
+    EnvId, Name, NodeId, limits,
+    manifest::{self, Manifest, Process},
+    plan::PinnedImage,
+    volume::DesiredVolume,
+};
+
+/// Warnings before a manifest is applied. `id` is the environment, if it exists.
+pub(crate) fn of_apply(
+    (state, observed): (&State, &Observed),
+    id: Option<EnvId>,
+    manifest: &Manifest,
+    image: &PinnedImage,
+) -> Vec<String> {
+    let env = id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
+    let (now, replicas) = (env.and_then(|env| diff::target(state, env)), state.replicas(env, manifest));
+    let before = |name: &Name| now.and_then(|now| declared(&now.manifest, name));
+    let (mut warnings, mut creates) = (Vec::new(), false);
+    for manifest::Volume { name, process, size, backup, .. } in &manifest.volumes {
+        let wanted = replicas.get(process).copied().unwrap_or(0);
+        let existing = (0..wanted).filter_map(|replica| Some(state.volumes.named(id?, name, replica)?.1));
+        let sizes: Vec<_> = existing.map(|volume| volume.size).collect();
+        creates |= sizes.len() < wanted as usize;
+        match wanted as usize - sizes.len() {
+            0 => {}
+            1 if wanted == 1 => warnings.push(format!("volume {name} is created empty, with {size}")),
+            new => {
+                warnings.push(format!("volume {name} is created empty for {new} replicas, with {size} each"))
+            }
+        }
+        if before(name).is_none() && !sizes.is_empty() {
+            warnings.push(format!("volume {name} exists, and is attached with the data that it has"));
+        }
+        if let Some(smallest) = sizes.iter().min().filter(|smallest| *smallest < size) {
+            warnings
+                .push(format!("volume {name} grows from {smallest} to {size}; it can never shrink again"));
+        }
+        if let Some(largest) = sizes.iter().max().filter(|largest| *largest > size) {
+            warnings.push(format!("volume {name} keeps its {largest}: a volume never shrinks"));
+        }
+        match (before(name).map(|before| &before.backup), backup) {
+            (None | Some(Some(_)), None) => warnings.push(format!("volume {name} has no backup schedule")),
+            (Some(Some(old)), Some(new)) if new.keep < old.keep => {
+                warnings.push(format!("volume {name} keeps {} backups: older ones are deleted", new.keep));
+            }
+            _ => {}
+        }
+    }
+    if creates {
+        warnings.extend(unknown(state, observed));
+    }
+    let Some(now) = now else { return warnings };
+    for gone in now.manifest.volumes.iter().filter(|old| declared(manifest, &old.name).is_none()) {
+        let name = &gone.name;
+        warnings.push(format!(
+            "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
+        ));
+    }
+    let stopping = manifest.processes.keys().filter(|process| stops_first(now, (manifest, image), process));
+    warnings.extend(stopping.map(|process| {
+        format!(
+            "{process} is down for a moment: with a volume, the old instance stops before the new one starts"
+        )
+    }));
+    warnings
+}
+
+fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Volume> {
+    manifest.volumes.iter().find(|volume| volume.name == *name)
+}
+
+/// Whether the instances of a process are replaced by ones that need the same volume.
+fn stops_first(now: &Release, (manifest, image): (&Manifest, &PinnedImage), process: &Name) -> bool {
+    let runs = |manifest: &Manifest| {
+        let mounts =
+            manifest.volumes_of(process).map(|it| (it.name.clone(), it.path.clone(), it.owner.clone()));
+        let one = manifest.processes.get(process).map(|process| Process { replicas: 1, ..process.clone() });
+        (one, mounts.collect::<std::collections::BTreeSet<_>>())
+    };
+    let is_kept = manifest.volumes_of(process).any(|volume| declared(&now.manifest, &volume.name).is_some());
+    is_kept && (now.image.digest != image.digest || runs(&now.manifest) != runs(manifest))
+}
+
+/// The volumes on a node that the log does not know. One of them may have the data of a volume that is created empty.
+pub(crate) fn unknown_on(state: &State, observed: &Observed, node: NodeId) -> Option<String> {
+    let seen = observed.nodes.get(&node)?.agent.as_ref()?.volumes.as_ref()?;
+    let ids: Vec<String> = state.volumes.unknown(node, seen).map(|id| id.to_string()).collect();
+    (!ids.is_empty()).then(|| {
+        format!(
+            "{} keeps volumes that this log does not know, and no app gets their data: {}; see \
+             docs/runbooks/restore.md",
+            node_name(state, node),
+            ids.join(", ")
+        )
+    })
+}
+
+/// The same of the first nodes that have such volumes.
+pub(crate) fn unknown(state: &State, observed: &Observed) -> Vec<String> {
+    let texts = state.nodes.keys().filter_map(|node| unknown_on(state, observed, *node));
+    texts.take(limits::ADOPT_NAMED).collect()
+}
+
+/// The volumes that stay on a node that is disabled or lost.
+pub(crate) fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
+    let current = state.volumes.on_node(node).filter(|(_, volume)| volume.is_current());
+    current.take(limits::ADOPT_NAMED).map(move |(id, volume)| {
+        format!(
+            "volume {} stays on {}, and its process starts nowhere else until: holdfast volumes restore {} --to NODE",
+            volume.label,
+            node_name(state, node),
+            handle(id, volume)
+        )
+    })
+}
+
+/// The fenced volumes that are forgotten with a node.
+pub(crate) fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
+    let fenced = state.volumes.on_node(node).filter(|(_, volume)| volume.desired == DesiredVolume::Fenced);
+    let text = |(id, label)| {
+        format!("the fenced volume {label} ({id}) is given up with its snapshots; its backups stay")
+    };
+    fenced.take(limits::ADOPT_NAMED).map(|(id, volume)| (id, &volume.label)).map(text)
+}
