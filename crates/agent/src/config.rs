@@ -60,8 +60,16 @@ pub(crate) struct AgentPaths {
     pub(crate) sealed: PathBuf,
     /// Encrypted copies of registry logins.
     pub(crate) logins: PathBuf,
+    /// Encrypted copies of the backup stores of volumes.
+    pub(crate) stores: PathBuf,
+    /// One directory per container that runs a single command.
+    pub(crate) one_offs: PathBuf,
     /// Configuration of instances: cached documents and mounted directories.
     pub(crate) config: PathBuf,
+    /// The records of volumes.
+    pub(crate) volumes: PathBuf,
+    /// The data of volumes.
+    pub(crate) pool: PathBuf,
     /// The IPv4 range of instances.
     pub(crate) instance_range: PathBuf,
     /// State of `runc`.
@@ -85,7 +93,11 @@ impl AgentPaths {
             instances: data.join("instances"),
             sealed: data.join("sealed"),
             logins: data.join("logins"),
+            stores: data.join("backup-stores"),
+            one_offs: data.join("one-offs"),
             config: data.join("config"),
+            volumes: data.join("volumes"),
+            pool: data.join(pool::DIRECTORY),
             instance_range: data.join("instance-range"),
             runtime: Path::new("/run/holdfast").join(&id).join("runc"),
             name: format!("holdfast-{id}"),
@@ -108,6 +120,11 @@ impl AgentPaths {
     /// The paths of one instance.
     pub(crate) fn instance(&self, id: InstanceId) -> InstancePaths {
         InstancePaths::new(self.instances.join(id.to_string()))
+    }
+
+    /// The paths of a container that runs a single command.
+    pub(crate) fn one_off(&self, id: InstanceId) -> InstancePaths {
+        InstancePaths::new(self.one_offs.join(id.to_string()))
     }
 
     /// The directory of a helper process.

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use std::{collections::BTreeMap, sync::Arc};
 use types::{
-    EnvId, InstanceId, Name, NamespacePath,
+    EnvId, InstanceId, Name, NamespacePath, VolumeId,
     history::Held,
     plan::{Lease, Transition},
+    volume::{BackupStore, VolumeReport},
 };
 
 /// The requests of an agent to its control plane. Tests implement it without a server.
@@ -26,6 +27,12 @@ pub trait ControlLink: Send + Sync + 'static {
     /// Sends reports of instances. Returns the highest confirmed sequence number of each instance.
     async fn report(&self, transitions: &[Transition]) -> Result<BTreeMap<InstanceId, u64>, ClientError>;
 
+    /// Sends reports of volumes. Sending one again changes nothing.
+    async fn report_volumes(&self, reports: &BTreeMap<VolumeId, VolumeReport>) -> Result<(), ClientError>;
+
+    /// Where a volume of this node is backed up to; `None` if its org has no store.
+    async fn backup_store(&self, volume: VolumeId) -> Result<Option<BackupStore>, ClientError>;
+
     /// One version of the secrets of an environment. This node must have an instance of it.
     async fn secrets(&self, env: EnvId, version: u32) -> Result<NodeSecrets, ClientError>;
 
@@ -34,6 +41,11 @@ pub trait ControlLink: Send + Sync + 'static {
 
     /// Answers a request for logs. Ends with the text, or when the reader has left.
     async fn answer_logs(&self, request: u64, text: BoxStream<'static, Bytes>) -> Result<(), ClientError>;
+
+    /// The client for copies into and out of volumes; none if there are no servers.
+    fn copies(&self) -> Option<api::NodeClient> {
+        None
+    }
 
     /// The URLs of the known servers.
     fn servers(&self) -> Vec<String>;
@@ -59,6 +71,14 @@ impl ControlLink for api::NodeClient {
         Ok(Self::report(self, transitions.to_vec()).await?.accepted)
     }
 
+    async fn report_volumes(&self, reports: &BTreeMap<VolumeId, VolumeReport>) -> Result<(), ClientError> {
+        Self::report_volumes(self, reports).await
+    }
+
+    async fn backup_store(&self, volume: VolumeId) -> Result<Option<BackupStore>, ClientError> {
+        Self::backup_store(self, volume).await
+    }
+
     async fn secrets(&self, env: EnvId, version: u32) -> Result<NodeSecrets, ClientError> {
         Self::secrets(self, env, version).await
     }
@@ -69,6 +89,10 @@ impl ControlLink for api::NodeClient {
 
     async fn answer_logs(&self, request: u64, text: BoxStream<'static, Bytes>) -> Result<(), ClientError> {
         Self::answer_logs(self, request, text).await
+    }
+
+    fn copies(&self) -> Option<api::NodeClient> {
+        Some(self.clone())
     }
 
     fn servers(&self) -> Vec<String> {

@@ -41,6 +41,7 @@ pub(crate) fn spec(number: u128) -> InstanceSpec {
         pids_limit: None,
         stable: None,
         routed: BTreeMap::new(),
+        volumes: Vec::new(),
     }
 }
 
@@ -60,5 +61,6 @@ pub(crate) fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
         allowed: BTreeMap::new(),
         kept_images: BTreeSet::new(),
         remote: Default::default(),
+        volumes: Default::default(),
     }
 }

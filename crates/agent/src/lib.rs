@@ -8,6 +8,7 @@
 //! agent with the same data directory adopts them. After a reboot the agent starts them again from the stored plan.
 
 mod agent;
+pub mod archive;
 mod config;
 mod config_files;
 mod control_link;
@@ -28,6 +29,7 @@ mod process;
 mod runtime;
 mod secrets;
 mod state;
+mod volumes;
 
 pub use agent::{Agent, StartError};
 pub use config::Config;

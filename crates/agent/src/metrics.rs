@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 use tokio::net::TcpListener;
-use types::Timestamp;
+use types::{ByteSize, Timestamp, volume::Condition};
 
 /// What is shown besides the counters.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +29,10 @@ pub(crate) struct Gauges {
     pub(crate) resolver: dns::Status,
     pub(crate) resolver_restarts: u64,
     pub(crate) relay_restarts: u64,
+    pub(crate) volumes: Vec<Condition>,
+    /// Counters, with name and help.
+    pub(crate) volume_jobs: Vec<(&'static str, &'static str, u64)>,
+    pub(crate) volume_room: ByteSize,
 }
 
 /// The metrics of the agent.
@@ -82,8 +86,28 @@ pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery
     }
     let help = "Since the control plane answered; since the start if it never did.";
     page.gauge("control_age_seconds", help, format_args!("{:.3}", gauges.control_silent.as_secs_f64()));
+    volumes(&mut page, &gauges);
     logs(&mut page, deliveries);
     page.into_text()
+}
+
+/// The metrics of volumes. Servers have those of each single one.
+fn volumes(page: &mut Page, gauges: &Gauges) {
+    let name = |condition: &Condition| match condition {
+        Condition::Creating => "creating",
+        Condition::Failed(_) => "failed",
+        Condition::Ready => "ready",
+        Condition::Damaged(_) => "damaged",
+        Condition::Deleted => "deleted",
+    };
+    let count = |wanted| (wanted, gauges.volumes.iter().filter(|found| name(found) == wanted).count());
+    let metric = ("volumes", "gauge", "Volumes of the plan, by their condition.");
+    page.by(metric, "condition", ["creating", "failed", "ready", "damaged"].map(count));
+    let help = "The sum of sizes of further volumes that would fit.";
+    page.gauge("volume_room_bytes", help, gauges.volume_room.bytes());
+    for (name, help, count) in &gauges.volume_jobs {
+        page.counter(name, help, count);
+    }
 }
 
 /// The metrics of log deliveries.

@@ -328,5 +328,6 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         draining: shared.active.draining(),
         ports: Listening { own, others: others.clone(), http: Some(http), certified: BTreeSet::new() },
         images: None,
+        volumes: None,
     }
 }

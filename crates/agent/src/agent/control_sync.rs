@@ -6,14 +6,14 @@ use api::{LogsAsk, NodeMessage};
 use futures_util::StreamExt;
 use rt::{Backoff, Clock, SystemClock, jittered};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 use tokio::{sync::Semaphore, time::sleep};
 use types::{
-    limits,
+    VolumeId, limits,
     plan::{Lease, Listening, NodePlan, NodeRole, StoredImages},
 };
 
@@ -35,6 +35,7 @@ impl Inner {
                                 }
                             }
                             Ok(NodeMessage::Logs(request)) => self.answer_logs(request, &readers),
+                            Ok(NodeMessage::Copy(ask)) => self.shared.volumes.copy(ask),
                             Err(error) => {
                                 self.link_failed("plan stream", &error);
                                 break;
@@ -50,7 +51,11 @@ impl Inner {
     /// Stores a plan and puts it in effect. False: it could not be stored and must be requested again.
     async fn accept(self: &Arc<Self>, plan: NodePlan) -> bool {
         let own = Arc::clone(self);
-        let accepted = tokio::task::spawn_blocking(move || own.plan_store.lock().accept(plan)).await;
+        let accepted = tokio::task::spawn_blocking(move || {
+            let accepted = own.plan_store.lock().accept(plan);
+            accepted.inspect(|plan| own.shared.volumes.apply(plan.as_ref()))
+        });
+        let accepted = accepted.await;
         match accepted.expect("storing a plan does not panic") {
             Ok(None) => {}
             Ok(Some(plan)) => {
@@ -114,6 +119,7 @@ impl Inner {
                 draining: Vec::new(),
                 ports: Listening { own: own.clone(), certified: self.certified(), ..Listening::default() },
                 images: new_images.clone(),
+                volumes: Some(self.shared.volumes.measured()),
             };
             let mut pause = Duration::from(limits::LEASE_RENEW);
             match self.link.renew(&lease).await {
@@ -128,7 +134,11 @@ impl Inner {
                     pause = jittered(backoff.next_wait().min(pause));
                 }
             }
-            let _ = tokio::time::timeout(pause, self.renew_lease.notified()).await;
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = self.renew_lease.notified() => {}
+                () = self.shared.volumes.room_changed.notified() => {}
+            }
         }
     }
 
@@ -147,6 +157,42 @@ impl Inner {
                     }
                 }
                 sleep(backoff.next_wait()).await;
+            }
+        }
+    }
+
+    /// Sends the report of each volume until a server has it: after a start, a change, and an adoption by another log.
+    pub(super) async fn send_volume_reports(self: Arc<Self>) {
+        let (volumes, mut backoff) = (&self.shared.volumes, Backoff::link());
+        let (mut sent, mut sent_to) = (BTreeMap::<VolumeId, u64>::new(), None);
+        loop {
+            let log =
+                volumes.context.plans.borrow().as_ref().map(|plan| {
+                    (plan.cluster.clone(), plan.adoption.as_ref().map(|adoption| adoption.since))
+                });
+            let reports = volumes.reports();
+            sent.retain(|id, _| sent_to == log && reports.contains_key(id));
+            sent_to = log;
+            let mut is_done = true;
+            // One in a request: a report can be large, and one that is refused must not hold up the others.
+            for (id, report) in reports {
+                let sequence = report.sequence;
+                if sent.get(&id) == Some(&sequence) {
+                    continue;
+                }
+                match self.link.report_volumes(&[(id, report)].into()).await {
+                    Ok(()) => sent.extend([(id, sequence)]),
+                    Err(error) => {
+                        self.link_failed("volume report", &error);
+                        is_done = false;
+                    }
+                }
+            }
+            if is_done {
+                backoff.reset();
+                volumes.context.reports.notified().await;
+            } else {
+                sleep(jittered(backoff.next_wait())).await;
             }
         }
     }

@@ -8,6 +8,7 @@ use crate::{
     network::firewall::RulesetMonitor,
     runtime::scratch,
 };
+use rt::{Clock, SystemClock};
 use std::{
     collections::BTreeSet,
     sync::Arc,
@@ -89,7 +90,8 @@ impl Inner {
         }
     }
 
-    /// Watches the free disk space, evicts images, and stops new instances while space is low.
+    /// Watches the free disk space. When it is low, unused images and old logs go first; if that is not enough, the
+    /// host takes nothing new until there is space again. Volumes are never touched.
     pub(super) async fn watch_disk(self: Arc<Self>) {
         let mut cleaned = Instant::now();
         loop {
@@ -101,6 +103,15 @@ impl Inner {
                 self.evict_images(Evict::AsNeeded).await;
                 found = disk_pressure::judge(before, disk_pressure::space(dir));
             }
+            if found.is_some() {
+                self.evict_logs().await;
+                found = disk_pressure::judge(before, disk_pressure::space(dir));
+            }
+            if found.is_none()
+                && let Err(error) = self.reserve.refill()
+            {
+                tracing::debug!(%error, "cannot reserve room for the agent's records; retrying");
+            }
             if found != before {
                 tracing::warn!(pressure = ?found, "free space of {}", dir.display());
                 self.pressure.send_replace(found);
@@ -110,6 +121,14 @@ impl Inner {
                 () = self.shared.image_too_large.notified() => self.evict_images(Evict::Everything).await,
                 () = sleep(Duration::from(limits::LEASE_RENEW)) => {}
             }
+        }
+    }
+
+    /// Keeps an eighth of the usual amount of logs of deleted instances.
+    async fn evict_logs(&self) {
+        let logs = Arc::clone(&self.shared.containers.logs);
+        if let Err(error) = tokio::task::spawn_blocking(move || logs.evict(SystemClock.now(), 8)).await {
+            tracing::error!(%error, "removing old logs failed");
         }
     }
 

@@ -13,6 +13,7 @@ use crate::{
     dns::ResolverSupervisor,
     host::{
         disk_pressure,
+        disk_reserve::Reserve,
         preflight::{self, PreflightError},
     },
     image::ImageStore,
@@ -31,6 +32,7 @@ use crate::{
         journal::{Journal, JournalError},
         plan_store::{OpenError, PlanStore},
     },
+    volumes::{self, Volumes},
 };
 use parking_lot::Mutex;
 use rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
@@ -110,6 +112,7 @@ struct Inner {
     /// Set after the first reconciliation: from then on the lease lists all running instances.
     is_reconciled: watch::Sender<bool>,
     pressure: watch::Sender<Option<Reason>>,
+    reserve: Arc<Reserve>,
     /// Renews the lease immediately.
     renew_lease: Notify,
     /// One for each external receiver of output.
@@ -140,6 +143,8 @@ impl Agent {
         let tools = preflight::check(&config.data_dir)?;
         let paths = AgentPaths::new(&config.data_dir);
         let cgroups = detect_cgroups(&paths)?;
+        let reserve = Reserve::new(&config.data_dir);
+        let disk = reserve.back(disk);
         disk.create_dir(&config.data_dir)?;
         let holder = format!("agent {} pid {}", config.node, std::process::id());
         let lock = disk.lock(&paths.lock, &holder).map_err(|error| {
@@ -150,29 +155,27 @@ impl Agent {
         let plans = PlanStore::open(Arc::clone(&disk), &config.data_dir, config.node, &config.cluster)?;
         let plan = plans.current().cloned();
         let held = (config.node, plan.as_deref());
-        let secrets = Secrets::open(&disk, &paths, held, Arc::clone(&link))?;
-        let journal = Journal::open(disk, &config.data_dir, SystemClock.now())?;
+        let secrets = Arc::new(Secrets::open(&disk, &paths, held, Arc::clone(&link))?);
+        let journal = Journal::open(Arc::clone(&disk), &config.data_dir, SystemClock.now())?;
         if let Some(plan) = &plan {
             journal.report_to(plan, SystemClock.now());
         }
-        let metrics = match config.metrics {
-            None => None,
-            Some(address) if !address.ip().is_loopback() => return Err(StartError::Metrics(address)),
-            Some(address) => Some(Metrics::at(address).await),
-        };
+        let metrics = bind_metrics(config.metrics).await?;
         let pressure = watch::Sender::new(None);
         let policy = plan.as_deref().map(Policy::of).unwrap_or_default();
         let containers =
             Containers::open(tools.clone(), paths.clone(), cgroups, &config, policy, link.servers()).await?;
-        let helper = |role: &'static str| {
-            let program = config.program.clone()?;
-            Some(Helper { role, directory: paths.helper(role), program })
-        };
+        let containers = Arc::new(containers);
+        let parts = (Arc::clone(&containers), images.clone(), Arc::clone(&secrets));
+        let volumes = open_volumes(&config, disk, Arc::clone(&link), parts, plan.clone()).await;
+        let helper =
+            |role| Some(Helper { role, directory: paths.helper(role), program: config.program.clone()? });
         let shared = Shared {
             dns: ResolverSupervisor::new(helper("resolver"), containers.network.addresses.gateway()),
             relay: RelaySupervisor::new(helper("relay"), tools),
             changed: Notify::new(),
-            containers: Arc::new(containers),
+            containers,
+            volumes,
             images,
             secrets,
             journal,
@@ -193,6 +196,7 @@ impl Agent {
             supervised: Mutex::default(),
             is_reconciled: watch::Sender::new(false),
             pressure,
+            reserve,
             renew_lease: Notify::new(),
             last_answer: Mutex::new(Instant::now()),
         };
@@ -219,7 +223,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).check_scratch());
         let logs = &shared.containers.logs;
         tasks.spawn(logs::rotate(Arc::clone(logs)));
-        tasks.spawn(logs::compress_and_evict(Arc::clone(logs), inner.pressure.subscribe()));
+        tasks.spawn(logs::compress_and_evict(Arc::clone(logs)));
         tasks.spawn(logs::receive_access(Arc::clone(logs), inner.plan.subscribe()));
         let offsets = AgentPaths::new(&inner.config.data_dir).deliveries;
         logs::forget_others(&offsets, &inner.config.logs_to);
@@ -231,6 +235,9 @@ impl Agent {
         tasks.spawn(async move { tokio::join!(helpers.dns.run(), helpers.relay.run()).0 });
         tasks.spawn(Arc::clone(&inner).store_reports());
         tasks.spawn(Arc::clone(&inner).send_reports());
+        tasks.spawn(Arc::clone(&shared.volumes).run());
+        tasks.spawn(Arc::clone(&shared.volumes).watch());
+        tasks.spawn(Arc::clone(&inner).send_volume_reports());
         tasks.spawn(Arc::clone(&inner).renew_leases());
         tasks.spawn(Arc::clone(&inner).follow_plans());
         tasks.spawn(Arc::clone(&inner).reconcile());
@@ -258,6 +265,42 @@ impl Agent {
     }
 }
 
+async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<Metrics>, StartError> {
+    match address {
+        None => Ok(None),
+        Some(address) if !address.ip().is_loopback() => Err(StartError::Metrics(address)),
+        Some(address) => Ok(Some(Metrics::at(address).await)),
+    }
+}
+
+/// Opens the pool and the records of the planned volumes. The containers are open already, which has removed those that
+/// held temporary copies in the pool.
+async fn open_volumes(
+    config: &Config,
+    disk: Arc<dyn Disk>,
+    link: Arc<dyn ControlLink>,
+    (containers, images, secrets): (Arc<Containers>, ImageStore, Arc<Secrets>),
+    plan: Option<Arc<NodePlan>>,
+) -> Arc<Volumes> {
+    let (node, paths) = (config.node, AgentPaths::new(&config.data_dir));
+    let open = move || {
+        Volumes::open(volumes::Context {
+            pool: pool::Pool::open(&paths.pool),
+            node,
+            disk,
+            paths,
+            link,
+            containers,
+            images,
+            secrets,
+            plans: watch::Sender::new(plan),
+            reports: Notify::new(),
+            jobs: Default::default(),
+        })
+    };
+    Arc::new(volumes::blocking(open).await)
+}
+
 /// Detects and logs which limits this machine supports.
 fn detect_cgroups(paths: &AgentPaths) -> Result<Cgroups, PreflightError> {
     let cgroups = Cgroups::detect(paths.name.clone())?;
@@ -275,8 +318,9 @@ fn detect_cgroups(paths: &AgentPaths) -> Result<Cgroups, PreflightError> {
 /// create set-user-id programs and device files there, which other users of this machine must not reach, and the
 /// directories contain variables of instances.
 fn make_dirs(disk: &dyn Disk, paths: &AgentPaths) -> Result<(), StartError> {
-    let AgentPaths { instances, runtime, sealed, logins, config, logs, deliveries, .. } = paths;
-    for dir in [instances, runtime, sealed, logins, config, logs, deliveries] {
+    let AgentPaths { instances, runtime, sealed, logins, config, logs, deliveries, volumes, stores, .. } =
+        paths;
+    for dir in [instances, runtime, sealed, logins, config, logs, deliveries, volumes, stores] {
         disk.create_dir(dir)?;
         std::fs::set_permissions(dir, Permissions::from_mode(0o700))
             .map_err(|source| StartError::Private { path: dir.clone(), source })?;
@@ -343,6 +387,9 @@ impl Inner {
             space: disk_pressure::space(&self.config.data_dir),
             control_silent: self.last_answer.lock().elapsed(),
             pulls: shared.images.pulls(),
+            volumes: shared.volumes.conditions(),
+            volume_jobs: shared.volumes.job_counters(),
+            volume_room: shared.volumes.measured().room,
             resolver: shared.dns.status(),
             resolver_restarts: shared.dns.restarts.load(Ordering::Relaxed),
             relay_restarts: shared.relay.restarts.load(Ordering::Relaxed),

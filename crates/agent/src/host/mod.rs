@@ -2,6 +2,7 @@
 
 pub(crate) mod capacity;
 pub(crate) mod disk_pressure;
+pub(crate) mod disk_reserve;
 pub(crate) mod preflight;
 
 /// Identifies the time since the host was started.

@@ -9,6 +9,8 @@
 //!            └── goal is stop ──┴──▶ stop ──▶ collect ──▶ done
 //! ```
 //!
+//! An instance with volumes is created first, and its program starts when it is their writer: see [`Attachment`].
+//!
 //! It needs no control plane. It reports to the journal. What it must know after a restart of the agent is in the
 //! journal and on the machine.
 
@@ -23,13 +25,16 @@ use crate::{
     network::relay::RelaySupervisor,
     probe::Prober,
     runtime::{
-        container::{Containers, StartError, Stop},
+        bind::Access,
+        container::{Containers, Created, Parts, StartError, Stop},
         exit_reason::{self, Exit},
         monitor::Process,
     },
     secrets::{Secrets, SecretsFile},
     state::journal::Journal,
+    volumes::{Attachment, Volumes},
 };
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use rt::{Backoff, Clock, SystemClock};
 use std::{
@@ -52,7 +57,8 @@ use types::{
 pub(crate) struct Shared {
     pub(crate) containers: Arc<Containers>,
     pub(crate) images: ImageStore,
-    pub(crate) secrets: Secrets,
+    pub(crate) secrets: Arc<Secrets>,
+    pub(crate) volumes: Arc<Volumes>,
     pub(crate) journal: Journal,
     pub(crate) config_files: ConfigFiles,
     /// Limits concurrent starts.
@@ -107,9 +113,18 @@ pub(crate) struct Supervisor {
     pub(crate) status: Arc<Mutex<InstanceStatus>>,
 }
 
+/// One run of an instance.
+struct Run {
+    process: Process,
+    /// `None` if it was adopted and what it was started with is lost.
+    volumes: Option<Attachment>,
+    /// Holding the image keeps it from being evicted.
+    _image: Option<Arc<UnpackedImage>>,
+}
+
 /// The result of starting an instance.
 enum Started {
-    Running(Process, Arc<UnpackedImage>),
+    Running(Box<Run>),
     GoalChanged,
     Failed,
 }
@@ -117,6 +132,8 @@ enum Started {
 /// Why watching an instance ended.
 enum Watched {
     Ended(Exit),
+    /// One of its volumes must not be written any more.
+    Revoked(StartError),
     GoalChanged,
 }
 
@@ -124,22 +141,25 @@ impl Supervisor {
     /// Pursues the goal until that is *stop* and the instance is removed.
     pub(crate) async fn run(mut self, presence: Presence) {
         let mut backoff = Backoff::restart();
-        let mut process = self.adopt(presence, &mut backoff).await;
+        let mut run = self.adopt(presence, &mut backoff).await.map(|process| {
+            let started = self.shared.containers.started_with(self.id);
+            let volumes = started.map(|started| self.shared.volumes.adopt(self.id, &started.spec));
+            Run { process, volumes, _image: None }
+        });
         loop {
             let goal = self.goal.borrow_and_update().clone();
             let Goal::Run(spec) = goal else { break };
-            if let (Some(_), Some(started)) = (&process, self.shared.containers.started_with(self.id))
+            if let (Some(_), Some(started)) = (&run, self.shared.containers.started_with(self.id))
                 && started.spec != *spec
             {
                 tracing::info!(instance = %self.id, "its specification has changed; it is restarted");
-                self.stop(process.take()).await;
+                self.stop(run.take()).await;
             }
-            let is_adopted = process.is_some();
-            // Holding the image keeps it from being evicted.
-            let (held, _image) = match process.take() {
-                Some(held) => (held, None),
+            let is_adopted = run.is_some();
+            let held = match run.take() {
+                Some(held) => held,
                 None => match self.start(&spec).await {
-                    Started::Running(held, image) => (held, Some(image)),
+                    Started::Running(held) => *held,
                     Started::GoalChanged => continue,
                     Started::Failed => {
                         self.goal_changed().await;
@@ -150,13 +170,19 @@ impl Supervisor {
             self.running(self.shared.containers.notes(self.id));
             let began = Instant::now();
             match self.watch(&spec, &held, is_adopted).await {
-                Watched::GoalChanged => process = Some(held),
+                Watched::GoalChanged => run = Some(held),
+                Watched::Revoked(why) => {
+                    self.stop(Some(held)).await;
+                    self.shared.containers.discard(self.id).await;
+                    if !self.has_new_goal() {
+                        self.waits(why);
+                    }
+                }
                 Watched::Ended(exit) => {
+                    drop(held.volumes);
                     self.ended();
                     self.crashed(exit);
-                    if let Err(error) = self.shared.containers.remove(self.id).await {
-                        tracing::warn!(instance = %self.id, %error, "cannot clean up after its last run; retrying");
-                    }
+                    self.shared.containers.discard(self.id).await;
                     if began.elapsed() >= Duration::from(limits::RESTART_BACKOFF_RESET) {
                         backoff.reset();
                     }
@@ -164,7 +190,7 @@ impl Supervisor {
                 }
             }
         }
-        self.stop(process).await;
+        self.stop(run).await;
         self.report(Change::Stopped);
         let mut backoff = Backoff::restart();
         while let Err(error) = self.shared.containers.collect(self.id).await {
@@ -176,6 +202,18 @@ impl Supervisor {
 
     fn report(&self, change: Change) {
         self.shared.report(self.id, change);
+    }
+
+    fn waits(&self, StartError { reason, detail }: StartError) {
+        let change = Change::Waiting { reason, detail };
+        // It is told again at each look, which would fill the agent's log.
+        if self.last_report().as_ref() != Some(&change) {
+            self.report(change);
+        }
+    }
+
+    fn has_new_goal(&self) -> bool {
+        self.goal.has_changed().unwrap_or(false)
     }
 
     fn last_report(&self) -> Option<Change> {
@@ -280,7 +318,7 @@ impl Supervisor {
             _ => {}
         }
         loop {
-            if self.goal.has_changed().unwrap_or(false) {
+            if self.has_new_goal() {
                 return Started::GoalChanged;
             }
             let prepared = tokio::select! {
@@ -289,20 +327,18 @@ impl Supervisor {
             };
             let started = match prepared {
                 Err(error) => Err(error),
-                // Not cancelled by a new goal: a start is short, and half of one is of no use.
-                Ok((image, secrets)) => {
-                    self.start_container(spec, &image, secrets).await.map(|process| (process, image))
-                }
+                Ok(prepared) => self.start_container(spec, prepared).await,
             };
             let shared = &self.shared;
             let error = match started {
-                Ok((process, image)) => {
+                Ok(None) => return Started::GoalChanged,
+                Ok(Some(run)) => {
                     add_one(&shared.counts.starts);
                     if matches!(last, Some(Change::Crashed { .. })) {
                         add_one(&shared.counts.restarts);
                     }
                     self.report(Change::Booting);
-                    return Started::Running(process, image);
+                    return Started::Running(Box::new(run));
                 }
                 Err(error) => error,
             };
@@ -318,13 +354,15 @@ impl Supervisor {
         }
     }
 
-    /// Fetches what a start needs: image, secrets and configuration.
-    async fn prepare(&self, spec: &InstanceSpec) -> Prepared {
+    /// Fetches what a start needs: image, secrets and configuration. Then waits until its volumes can be used.
+    async fn prepare(&self, spec: &InstanceSpec) -> Result<Prepared, StartError> {
         let shared = &self.shared;
         let is_new = matches!(
             self.last_report(),
             None | Some(Change::Preparing | Change::Waiting { .. } | Change::Collected)
         ) && !self.was_running();
+        // One with volumes can run nowhere else, and their room is reserved.
+        let is_new = is_new && spec.volumes.is_empty();
         if let (true, Some(reason)) = (is_new, *shared.pressure.borrow()) {
             return Err(StartError::new(reason, &"the host takes no new instances until it has space again"));
         }
@@ -338,37 +376,108 @@ impl Supervisor {
         })?;
         let secrets = shared.secrets.ensure(self.id, spec).await?;
         shared.config_files.ready(spec).await?;
-        Ok((image, secrets))
+        let volumes = shared.volumes.attach(self.id, spec, |why| self.waits(why)).await?;
+        Ok(Prepared { image, secrets, volumes })
     }
 
+    /// Creates the container, and starts its program when the instance is the writer of its volumes. `None` if the goal
+    /// has changed during that wait. The other steps are not cancelled: they are short, and half a start is of no use.
     async fn start_container(
         &self,
         spec: &Arc<InstanceSpec>,
-        image: &Arc<UnpackedImage>,
-        secrets: Option<SecretsFile>,
-    ) -> Result<Process, StartError> {
+        mut prepared: Prepared,
+    ) -> Result<Option<Run>, StartError> {
+        let containers = &self.shared.containers;
+        if !spec.volumes.is_empty() {
+            // Processes of an earlier run count as writers.
+            containers.discard(self.id).await;
+        }
+        let access = prepared.volumes.try_take();
+        let mut created = self.create(spec, &mut prepared).await?;
+        if access == Access::Waiting {
+            match self.wait_for_volumes(&created, &mut prepared.volumes).await {
+                Some(Ok(())) => {}
+                ended => {
+                    containers.discard(self.id).await;
+                    return ended.transpose().map(|_| None);
+                }
+            }
+            if !created.is_complete || prepared.volumes.is_outdated() {
+                containers.discard(self.id).await;
+                created = self.create(spec, &mut prepared).await?;
+            }
+        }
+        if let Err(error) = prepared.volumes.begin().await {
+            containers.discard(self.id).await;
+            return Err(error);
+        }
+        let process = containers.run(self.id, spec, created.process).await?;
+        Ok(Some(Run { process, volumes: Some(prepared.volumes), _image: Some(prepared.image) }))
+    }
+
+    /// Waits until the instance is the writer of its volumes. `None` if the goal changes first.
+    async fn wait_for_volumes(
+        &self,
+        created: &Created,
+        volumes: &mut Attachment,
+    ) -> Option<Result<(), StartError>> {
+        if volumes.try_take() == Access::Writer {
+            return Some(Ok(()));
+        }
+        self.waits(Attachment::in_use());
+        let ended =
+            || StartError::new(Reason::RuntimeFailed, &"its container ended while it waited for its volumes");
+        tokio::select! {
+            biased;
+            () = self.goal_changed() => None,
+            () = created.process.ended() => Some(Err(ended())),
+            taken = volumes.take() => Some(taken),
+        }
+    }
+
+    async fn create(&self, spec: &Arc<InstanceSpec>, prepared: &mut Prepared) -> Result<Created, StartError> {
         let Self { shared, id, .. } = self;
+        let parts = Parts {
+            spec: Arc::clone(spec),
+            image: Arc::clone(&prepared.image),
+            secrets: prepared.secrets.clone(),
+            volumes: prepared.volumes.mount().await?,
+            access: prepared.volumes.access(),
+        };
         let _turn = shared.starts.acquire().await.expect("the semaphore is never closed");
         let endpoint = shared.containers.network.addresses.assign(*id, spec.env_id);
         let address = endpoint.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?.address;
         if let Err(error) = shared.dns.add(Entry::of(spec, Some(address), false)).await {
             tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
         }
-        shared.containers.start(*id, spec, image, secrets).await
+        shared.containers.create(*id, parts).await
     }
 
     /// Probes the instance until it ends or the goal changes.
-    async fn watch(&self, spec: &InstanceSpec, process: &Process, is_adopted: bool) -> Watched {
+    async fn watch(&self, spec: &InstanceSpec, run: &Run, is_adopted: bool) -> Watched {
+        let Run { process, volumes, .. } = run;
         let was_ready = is_adopted && self.last_report() == Some(Change::Ready);
         let Self { shared, status, id, .. } = self;
         let Ok(prober) = Prober::of(shared, *id, spec, (status, process.pid())) else {
             process.ended().await;
             return self.exit(process).await;
         };
+        let ready = || volumes.iter().for_each(Attachment::ready);
+        if was_ready {
+            ready();
+        }
+        let report = |change: Change| {
+            if change == Change::Ready {
+                ready();
+            }
+            shared.report(*id, change);
+        };
+        let revoked = OptionFuture::from(volumes.as_ref().map(Attachment::revoked));
         let exit = tokio::select! {
             () = process.ended() => return self.exit(process).await,
             () = self.goal_changed() => return Watched::GoalChanged,
-            exit = prober.run(was_ready, |change| shared.report(*id, change)) => exit,
+            Some(why) = revoked => return Watched::Revoked(why),
+            exit = prober.run(was_ready, report) => exit,
         };
         process.signal(StopSignal::KILL);
         process.ended().await;
@@ -381,17 +490,19 @@ impl Supervisor {
     }
 
     /// Stops a running instance: sends its stop signal, and kills it after the grace period.
-    async fn stop(&self, process: Option<Process>) {
-        let Some(process) = process else { return };
+    async fn stop(&self, run: Option<Run>) {
+        let Some(Run { process, volumes, _image }) = run else { return };
         let containers = &self.shared.containers;
         let Stop { signal, grace, programs } = containers.how_to_stop(self.id, process.pid());
         let survivors = containers.survivors(self.id, process.pid());
+        volumes.iter().for_each(Attachment::stopping);
         process.signal(signal);
         let stopped_in_time = tokio::time::timeout(Duration::from(grace), process.ended()).await.is_ok();
         if !stopped_in_time {
             process.signal(StopSignal::KILL);
             process.ended().await;
         }
+        drop(volumes);
         self.ended();
         let survivors = survivors.get().map_or_else(|| process.survivors(), Vec::as_slice);
         let problem = match stopped_in_time {
@@ -408,4 +519,8 @@ impl Supervisor {
 }
 
 /// What a start needs besides the specification.
-type Prepared = Result<(Arc<UnpackedImage>, Option<SecretsFile>), StartError>;
+struct Prepared {
+    image: Arc<UnpackedImage>,
+    secrets: Option<SecretsFile>,
+    volumes: Attachment,
+}

@@ -23,6 +23,8 @@ mod processes;
 mod recovery;
 mod registry;
 mod secrets;
+mod volume_jobs;
+pub(crate) mod volumes;
 
 use crate::{
     agent::Agent,
@@ -48,9 +50,10 @@ use std::{
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use types::{
-    EnvId, Generation, InstanceId, Timestamp,
+    EnvId, Generation, InstanceId, Timestamp, VolumeId,
     manifest::{Health, HealthKind},
     plan::{Change, Desired, InstancePlan, InstanceSpec, Lease, NodePlan, PinnedImage, Transition},
+    volume::{BackupStore, VolumePlan, VolumeReport},
 };
 
 /// The timeout of conditions that a test waits for.
@@ -78,6 +81,11 @@ struct Control {
     /// By version. Others are unknown.
     secrets: Mutex<BTreeMap<u32, NodeSecrets>>,
     config: Arc<config::Board>,
+    /// The volumes of the next plan.
+    planned_volumes: Mutex<BTreeMap<VolumeId, VolumePlan>>,
+    /// The newest report of each volume.
+    volumes: Mutex<BTreeMap<VolumeId, VolumeReport>>,
+    store: Mutex<Option<BackupStore>>,
     /// The announced addresses of its servers.
     servers: Vec<String>,
 }
@@ -115,6 +123,7 @@ impl Control {
             allowed,
             kept_images: BTreeSet::new(),
             remote: Default::default(),
+            volumes: self.planned_volumes.lock().clone(),
         }));
     }
 
@@ -195,6 +204,22 @@ impl ControlLink for Arc<Control> {
             accepted.insert(report.instance, newest.max(report.sequence));
         }
         Ok(accepted)
+    }
+
+    async fn report_volumes(&self, reports: &BTreeMap<VolumeId, VolumeReport>) -> Result<(), ClientError> {
+        self.check()?;
+        let mut known = self.volumes.lock();
+        for (id, report) in reports {
+            if known.get(id).is_none_or(|last| last.sequence < report.sequence) {
+                known.insert(*id, report.clone());
+            }
+        }
+        Ok(())
+    }
+
+    async fn backup_store(&self, _: VolumeId) -> Result<Option<BackupStore>, ClientError> {
+        self.check()?;
+        Ok(self.store.lock().clone())
     }
 
     async fn secrets(&self, _: EnvId, version: u32) -> Result<NodeSecrets, ClientError> {
@@ -413,6 +438,21 @@ impl Drop for Host {
         if let Some(cgroups) = cgroups {
             cgroups.remove_parent();
         }
+        for entry in std::fs::read_dir(&paths.one_offs).into_iter().flatten().flatten() {
+            let state = paths.runtime.with_file_name("one-offs");
+            run(
+                "runc",
+                &[
+                    "--root",
+                    &state.to_string_lossy(),
+                    "delete",
+                    "--force",
+                    &entry.file_name().to_string_lossy(),
+                ],
+            );
+            let _ = ["secrets", "root"].map(|name| rootfs::unmount(&entry.path().join(name)));
+        }
+        let _ = pool::release(&paths.pool);
         run("nft", &["delete", "table", "inet", &paths.name]);
         if let Some(realm) = paths.runtime.parent() {
             let _ = std::fs::remove_dir_all(realm);

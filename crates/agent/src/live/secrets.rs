@@ -7,7 +7,7 @@ use types::plan::Reason;
 const VALUE: &str = "correct horse 'battery' staple";
 
 impl Control {
-    fn knows(&self, version: u32, value: &str) {
+    pub(super) fn knows(&self, version: u32, value: &str) {
         let secrets = [("API_KEY".parse().expect("a name"), SecretText::new(value))].into();
         self.secrets.lock().insert(version, NodeSecrets { secrets });
     }
@@ -35,7 +35,7 @@ async fn log_with(host: &Host, id: InstanceId, wanted: &str) -> String {
 }
 
 /// Every file below a directory that contains a text. Mounted file systems are skipped, because they are not on disk.
-fn holding(dir: &Path, text: &str) -> Vec<PathBuf> {
+pub(super) fn holding(dir: &Path, text: &str) -> Vec<PathBuf> {
     use std::os::unix::fs::MetadataExt;
     let own = std::fs::metadata(dir).expect("a directory").dev();
     let (mut folders, mut found) = (vec![dir.to_path_buf()], Vec::new());

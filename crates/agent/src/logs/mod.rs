@@ -27,8 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 use store::{Position, Writer, pause};
-use tokio::sync::watch;
-use types::{limits, plan::Reason};
+use types::limits;
 
 /// The size of one part of an answer.
 const PART: usize = 64 << 10;
@@ -110,17 +109,15 @@ pub(crate) async fn rotate(store: Arc<Store>) {
 }
 
 /// Compresses logs, and deletes old ones.
-pub(crate) async fn compress_and_evict(store: Arc<Store>, pressure: watch::Receiver<Option<Reason>>) {
+pub(crate) async fn compress_and_evict(store: Arc<Store>) {
     let mut evicted: Option<Instant> = None;
     loop {
-        // If the disk is almost full, running instances need the space.
-        let share = if pressure.borrow().is_some() { 8 } else { 1 };
         let is_due = evicted.is_none_or(|at| at.elapsed() >= Duration::from(limits::LOGS_EVICT));
         let store = Arc::clone(&store);
         let work = tokio::task::spawn_blocking(move || {
             store.compress();
             if is_due {
-                store.evict(SystemClock.now(), share);
+                store.evict(SystemClock.now(), 1);
             }
         });
         if let Err(error) = work.await {

@@ -1,4 +1,4 @@
-//! Probes that run a program in the instance, with the user and environment of its process.
+//! Runs a probe or another command of the app in a container, with the user and environment of its process.
 //!
 //! `runc exec` starts it in a new process group, which is killed as a whole after the timeout.
 
@@ -18,7 +18,7 @@ use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
 };
-use types::limits;
+use types::{DurationMs, limits};
 
 /// Between checks whether the runtime has started the program.
 const START_CHECK: Duration = Duration::from_millis(5);
@@ -27,16 +27,46 @@ const OUTPUT_WAIT: Duration = Duration::from_millis(50);
 
 static SLOTS: Semaphore = Semaphore::const_new(limits::PROBE_EXECS);
 
-/// Runs a program with this command of the runtime, which writes the process id into `pid_file`.
+/// Which part of a long output is kept.
+#[derive(Clone, Copy)]
+enum Keep {
+    Start,
+    End,
+}
+
+/// Runs a probe with this command of the runtime, which writes the process id into `pid_file`.
 ///
 /// # Errors
-/// The program could not be started, has failed, or did not end in time. The message has the end of its output.
-pub(crate) async fn run(mut runtime: Command, pid_file: &Path, limit: Duration) -> Result<(), String> {
+/// The program could not be started, has failed, or did not end in time. The message has the start of its output.
+pub(crate) async fn run(runtime: Command, pid_file: &Path, limit: Duration) -> Result<(), String> {
     let _slot = SLOTS.acquire().await.expect("the semaphore is never closed");
-    let broken = |error: std::io::Error| format!("the probe could not be started: {error}");
+    supervise("the probe", runtime, pid_file, (limits::PROBE_EXEC_START, limit), Keep::Start).await
+}
+
+/// The same for another command, called `name` in errors. These have the end of its output, where the cause usually is.
+pub(crate) async fn run_command(
+    name: &str,
+    runtime: Command,
+    pid_file: &Path,
+    limit: DurationMs,
+) -> Result<(), String> {
+    supervise(name, runtime, pid_file, (limits::AGENT_TOOL, limit.into()), Keep::End).await
+}
+
+async fn supervise(
+    name: &str,
+    mut runtime: Command,
+    pid_file: &Path,
+    (start_limit, limit): (DurationMs, Duration),
+    keep: Keep,
+) -> Result<(), String> {
+    let broken = |error: std::io::Error| format!("{name} could not be started: {error}");
     let _ = std::fs::remove_file(pid_file);
+    // A runtime that was killed while it wrote that file has left this one, and the next would refuse to run.
+    let unfinished = format!(".{}", pid_file.file_name().unwrap_or_default().display());
+    let _ = std::fs::remove_file(pid_file.with_file_name(unfinished));
     let (reader, writer) = std::io::pipe().map_err(broken)?;
-    let output = Output::collect(OwnedFd::from(reader)).map_err(broken)?;
+    let output = Output::collect(OwnedFd::from(reader), keep).map_err(broken)?;
     runtime.stdin(Stdio::null()).kill_on_drop(true);
     runtime.stdout(writer.try_clone().map_err(broken)?).stderr(writer);
     let child = runtime.spawn().map_err(broken)?;
@@ -51,19 +81,19 @@ pub(crate) async fn run(mut runtime: Command, pid_file: &Path, limit: Duration) 
             }
         }
     };
-    if timeout(Duration::from(limits::PROBE_EXEC_START), started).await.is_err() {
-        return Err(format!("the runtime has not started the probe within {}", limits::PROBE_EXEC_START));
+    if timeout(Duration::from(start_limit), started).await.is_err() {
+        return Err(format!("the runtime has not started {name} within {start_limit}"));
     }
     match timeout(limit, running.child.wait()).await {
         Err(_) => {
             running.kill();
-            Err(format!("the probe did not end within {limit:?} and was killed{}", output.end().await))
+            Err(format!("{name} did not end within {limit:?} and was killed{}", output.end().await))
         }
         Ok(Err(error)) => Err(broken(error)),
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => {
             let code = status.code().map_or_else(|| status.to_string(), |code| format!("exit status {code}"));
-            Err(format!("the probe ended with {code}{}", output.end().await))
+            Err(format!("{name} ended with {code}{}", output.end().await))
         }
     }
 }
@@ -94,11 +124,11 @@ impl Drop for Running {
     }
 }
 
-/// The start of a program's output. The rest is read and dropped, so that the program is never blocked.
+/// A part of a program's output. The rest is read and dropped, so that the program is never blocked.
 struct Output(Arc<Mutex<Vec<u8>>>, tokio::task::JoinHandle<()>);
 
 impl Output {
-    fn collect(reader: OwnedFd) -> std::io::Result<Self> {
+    fn collect(reader: OwnedFd, keep: Keep) -> std::io::Result<Self> {
         let mut reader = pipe::Receiver::from_owned_fd(reader)?;
         let collected = Arc::new(Mutex::new(Vec::new()));
         let text = Arc::clone(&collected);
@@ -106,8 +136,14 @@ impl Output {
             let mut chunk = [0; 1024];
             while let Ok(count @ 1..) = reader.read(&mut chunk).await {
                 let mut text = text.lock();
-                let room = (limits::DETAIL_CHARS * 4).saturating_sub(text.len());
-                text.extend_from_slice(&chunk[..count.min(room)]);
+                text.extend_from_slice(&chunk[..count]);
+                match keep {
+                    Keep::Start => text.truncate(limits::DETAIL_CHARS * 4),
+                    Keep::End => {
+                        let excess = text.len().saturating_sub(limits::VOLUME_ERROR_BYTES * 2 / 3);
+                        text.drain(..excess);
+                    }
+                }
             }
         });
         Ok(Self(collected, reading))

@@ -12,7 +12,7 @@
 //! An instance without a probe is ready when it listens on its ports, and has no time limit for that.
 //! [`HealthTracker`] is plain state and gets the time as an argument; a [`Prober`] runs the probes.
 
-mod exec;
+pub(crate) mod exec;
 mod http;
 mod namespace;
 mod ports;

@@ -242,7 +242,7 @@ impl<'a> Prober<'a> {
         let Some(health) = &self.spec.health else { return self.listens() };
         let limit = Duration::from(health.timeout);
         if health.kind == HealthKind::Exec {
-            let (runtime, pid_file) = self.shared.containers.exec(self.id, &health.command);
+            let (runtime, pid_file) = self.shared.containers.exec(self.id, "exec", &health.command);
             return exec::run(runtime, &pid_file, limit).await;
         }
         let Some((_, port)) = self.probed_port() else { return Err("the probe has no port".into()) };

@@ -67,6 +67,11 @@ impl Cgroups {
         found.root_of("memory").is_some().then_some(found).ok_or(PreflightError::NoMemoryController)
     }
 
+    /// The groups of other containers than instances, in a group of this name.
+    pub(crate) fn below(&self, name: &str) -> Self {
+        Self { parent: format!("{}/{name}", self.parent), ..self.clone() }
+    }
+
     fn root_of(&self, controller: &str) -> Option<&Path> {
         let has_it = |found: &&Hierarchy| found.controllers.iter().any(|name| name == controller);
         self.hierarchies.iter().find(has_it).map(|found| found.root.as_path())
@@ -107,6 +112,14 @@ impl Cgroups {
             Some(text.lines().filter_map(|line| line.trim().parse().ok()).collect())
         });
         list.unwrap_or_default()
+    }
+
+    /// Whether an instance has no processes. False also if that cannot be found out.
+    pub(crate) fn is_empty(&self, id: InstanceId) -> bool {
+        self.groups(id).all(|dir| match std::fs::read(dir.join("cgroup.procs")) {
+            Ok(list) => list.is_empty(),
+            Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+        })
     }
 
     /// Whether this process belongs to this instance. Its id may have been reused.

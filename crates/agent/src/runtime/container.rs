@@ -4,6 +4,7 @@
 //! left of the previous run.
 
 use super::{
+    bind::{self, Access, Bind},
     cgroup::Cgroups,
     exit_reason::{self, Exit, Run},
     known_servers,
@@ -41,7 +42,7 @@ use std::{
     time::Duration,
 };
 use types::{
-    DurationMs, InstanceId, StopSignal, limits,
+    DurationMs, InstanceId, StopSignal, VolumeId, limits,
     plan::{Defaults, InstanceSpec, Reason},
 };
 
@@ -104,17 +105,33 @@ pub(crate) struct Stop {
     pub(crate) programs: Vec<String>,
 }
 
+/// What a container is made of.
+pub(crate) struct Parts {
+    pub(crate) spec: Arc<InstanceSpec>,
+    pub(crate) image: Arc<UnpackedImage>,
+    pub(crate) secrets: Option<SecretsFile>,
+    pub(crate) volumes: Vec<Bind>,
+    pub(crate) access: Access,
+}
+
+/// A container whose program is not started yet.
+pub(crate) struct Created {
+    pub(crate) process: Process,
+    /// False if it lacks a volume that only the writer may prepare. It only proves that the instance can be created.
+    pub(crate) is_complete: bool,
+}
+
 /// The driver.
 #[derive(Debug)]
 pub(crate) struct Containers {
-    tools: Tools,
-    paths: AgentPaths,
-    cgroups: Cgroups,
+    pub(super) tools: Tools,
+    pub(super) paths: AgentPaths,
+    pub(super) cgroups: Cgroups,
     pub(crate) network: Network,
     /// Output of the instances.
     pub(crate) logs: Arc<Store>,
     /// The highest limit of open files that a process of an instance can get.
-    max_open_files: u64,
+    pub(super) max_open_files: u64,
 }
 
 #[derive(Deserialize)]
@@ -142,7 +159,9 @@ impl Containers {
         let network = Network::open(&tools, &paths, config, &known, policy).await?;
         network.enforce_firewall(servers).await;
         let logs = Arc::new(Store::new(paths.clone()));
-        Ok(Self { tools, paths, cgroups, network, logs, max_open_files: max_open_files() })
+        let containers = Self { tools, paths, cgroups, network, logs, max_open_files: max_open_files() };
+        containers.remove_one_offs().await;
+        Ok(containers)
     }
 
     pub(crate) fn paths(&self, id: InstanceId) -> InstancePaths {
@@ -155,12 +174,33 @@ impl Containers {
     }
 
     /// A command that runs a program in an instance and waits for it, and the file that gets the program's process id.
-    pub(crate) fn exec(&self, id: InstanceId, program: &[String]) -> (tokio::process::Command, PathBuf) {
-        let pid_file = self.paths(id).bundle.join("exec.pid");
+    /// Programs that run at the same time have different names.
+    pub(crate) fn exec(
+        &self,
+        id: InstanceId,
+        name: &str,
+        program: &[String],
+    ) -> (tokio::process::Command, PathBuf) {
+        let pid_file = self.exec_pid_file(id, name);
         let mut command = tokio::process::Command::new(&self.tools.runc);
         command.arg("--root").arg(&self.paths.runtime).args(["exec", "--pid-file"]).arg(&pid_file);
         command.arg(id.to_string()).args(program);
         (command, pid_file)
+    }
+
+    fn exec_pid_file(&self, id: InstanceId, name: &str) -> PathBuf {
+        self.paths(id).bundle.join(format!("{name}.pid"))
+    }
+
+    /// Whether the program that was last run under this name still runs, whichever agent started it.
+    pub(crate) fn is_exec_running(&self, id: InstanceId, name: &str) -> bool {
+        let text = std::fs::read_to_string(self.exec_pid_file(id, name)).unwrap_or_default();
+        text.trim().parse().is_ok_and(|pid| self.cgroups.processes(id).contains(&pid))
+    }
+
+    /// Whether an instance has processes, also before it is adopted.
+    pub(crate) fn has_processes(&self, id: InstanceId) -> bool {
+        !self.cgroups.processes(id).is_empty()
     }
 
     /// All containers, with the process id of those that run.
@@ -195,40 +235,78 @@ impl Containers {
         Started::read(&self.paths(id))
     }
 
-    /// Starts an instance and connects it to the network.
+    /// Creates the container of an instance and connects it to the network. [`Containers::run`] starts its program.
+    ///
+    /// # Errors
+    /// It was not created. Only its log is left.
+    pub(crate) async fn create(
+        self: &Arc<Self>,
+        id: InstanceId,
+        parts: Parts,
+    ) -> Result<Created, StartError> {
+        self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
+        let created = self.try_create(id, parts).await;
+        if created.is_err() {
+            self.discard(id).await;
+        }
+        created
+    }
+
+    /// Starts the program of a created container. From now on it counts as a writer of its volumes.
     ///
     /// # Errors
     /// It was not started. Only its log is left.
-    pub(crate) async fn start(
-        self: &Arc<Self>,
+    pub(crate) async fn run(
+        &self,
         id: InstanceId,
-        spec: &Arc<InstanceSpec>,
-        image: &Arc<UnpackedImage>,
-        secrets: Option<SecretsFile>,
+        spec: &InstanceSpec,
+        process: Process,
     ) -> Result<Process, StartError> {
-        self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
-        let started = self.try_start(id, spec, image, secrets).await;
-        if started.is_err()
-            && let Err(error) = self.remove(id).await
-        {
-            tracing::warn!(instance = %id, %error, "cannot clean up after a failed start; retried at the next start");
+        let run = async {
+            for mount in &spec.volumes {
+                let marked = std::fs::write(self.writer_mark(id, mount.volume), "");
+                marked.map_err(|error| StartError::io("its files", &error))?;
+            }
+            let survivors = self.survivors(id, process.pid());
+            let started = self.runc(&["start", &id.to_string()]).await;
+            started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error.output))?;
+            Ok(process.watched(survivors))
+        };
+        let started = run.await;
+        if started.is_err() {
+            self.discard(id).await;
         }
         started
     }
 
-    async fn try_start(
-        self: &Arc<Self>,
-        id: InstanceId,
-        spec: &Arc<InstanceSpec>,
-        image: &Arc<UnpackedImage>,
-        secrets: Option<SecretsFile>,
-    ) -> Result<Process, StartError> {
+    /// Removes a container that is of no use. If that fails, the next start or the collection does it.
+    pub(crate) async fn discard(&self, id: InstanceId) {
+        if let Err(error) = self.remove(id).await {
+            tracing::warn!(instance = %id, %error, "cannot clean up after its last run; retried later");
+        }
+    }
+
+    /// A file that exists from before the program of an instance starts with a volume until its processes are gone.
+    fn writer_mark(&self, id: InstanceId, volume: VolumeId) -> PathBuf {
+        self.paths(id).bundle.join(format!("writes-{volume}"))
+    }
+
+    /// Whether an instance that was started with this volume has processes, whichever agent started it and whatever
+    /// the runtime knows of it. True also if that cannot be found out.
+    pub(crate) fn has_writer(&self, volume: VolumeId) -> bool {
+        let is_writer = |id: InstanceId| {
+            self.writer_mark(id, volume).try_exists().unwrap_or(true) && !self.cgroups.is_empty(id)
+        };
+        self.on_disk().map_or(true, |all| all.into_iter().any(is_writer))
+    }
+
+    async fn try_create(self: &Arc<Self>, id: InstanceId, parts: Parts) -> Result<Created, StartError> {
         let no_network = |error: &dyn std::fmt::Display| StartError::new(Reason::NetworkFailed, error);
+        let (own, spec) = (Arc::clone(self), Arc::clone(&parts.spec));
         let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(|error| no_network(&error))?;
-        let (own, its_spec, its_image) = (Arc::clone(self), Arc::clone(spec), Arc::clone(image));
-        let prepare = move || own.prepare(id, &its_spec, &its_image, secrets, endpoint);
-        let prepared = tokio::task::spawn_blocking(prepare).await;
-        prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
+        let prepared = tokio::task::spawn_blocking(move || own.prepare(id, parts, endpoint)).await;
+        let is_complete =
+            prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
         let pid = monitor::create(&self.tools, &self.paths, id).await.map_err(|error| {
             let reason = match &error {
                 CreateError::Refused(text) if text.contains("exec: ") || text.contains("executable file") => {
@@ -238,26 +316,17 @@ impl Containers {
             };
             StartError::new(reason, &error)
         })?;
-        let survivors = self.survivors(id, pid);
-        let process =
-            Process::hold(pid).map_err(|error| StartError::io("its process", &error))?.watched(survivors);
+        let process = Process::hold(pid).map_err(|error| StartError::io("its process", &error))?;
         // The container has its own mount of them now.
         rootfs::unmount(&self.paths(id).secrets).map_err(|error| secrets_failed(&error))?;
         self.network.connect(id, pid, spec.address, endpoint).await.map_err(|error| no_network(&error))?;
-        let started = self.runc(&["start", &id.to_string()]).await;
-        started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error.output))?;
-        Ok(process)
+        Ok(Created { process, is_complete })
     }
 
-    /// Writes the files of a run and mounts its root file system. Blocks on the disk.
-    fn prepare(
-        &self,
-        id: InstanceId,
-        spec: &InstanceSpec,
-        image: &UnpackedImage,
-        secrets: Option<SecretsFile>,
-        endpoint: Endpoint,
-    ) -> Result<(), StartError> {
+    /// Writes the files of a run and mounts its root file system. Returns [`Created::is_complete`]. Blocks on the disk.
+    fn prepare(&self, id: InstanceId, parts: Parts, endpoint: Endpoint) -> Result<bool, StartError> {
+        let Parts { spec, image, secrets, volumes, access } = parts;
+        let (spec, image) = (&*spec, &*image);
         let own = self.paths(id);
         let mounted = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
         mounted
@@ -265,6 +334,7 @@ impl Containers {
             .map_err(|error| StartError::io("its root", &error))?;
         let identity = user::resolve(&own.root, &image.config.user)
             .map_err(|error| StartError::new(Reason::ImageInvalid, &error))?;
+        let volumes = bind::prepare(volumes, access, &own.root, &identity)?;
         let input = SpecInput {
             id,
             spec,
@@ -273,6 +343,7 @@ impl Containers {
             root: &own.root,
             files: &own.bundle,
             secrets: secrets.is_some().then_some(&own.secrets),
+            volumes: &volumes,
             cgroup: self.cgroups.path(id),
             abilities: self.cgroups.abilities(),
             config: config_files::mount_source(&self.paths.config, spec),
@@ -307,7 +378,8 @@ impl Containers {
         };
         written().map_err(|error| StartError::io("its files", &error))?;
         let written = secrets.map_or(Ok(()), |secrets| secrets.write(&own, &identity));
-        written.map_err(|error| secrets_failed(&error))
+        written.map_err(|error| secrets_failed(&error))?;
+        Ok(volumes.len() == spec.volumes.len())
     }
 
     /// Whether process 1 of an instance is an init. Then its program is checked here: an init reports a program that
@@ -432,7 +504,7 @@ impl Containers {
         {
             tracing::debug!(instance = %id, %error, "runc delete");
         }
-        self.kill_processes(id).await;
+        kill_processes(&self.cgroups, id).await;
         // runc cannot remove a damaged state, for example after a power cut.
         rootfs::remove_tree(&state).map_err(|error| ToolError::new("runtime state", &error))?;
         self.cgroups.remove(id).map_err(|error| ToolError::new("control group", &error))?;
@@ -444,26 +516,9 @@ impl Containers {
         rootfs::remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
     }
 
-    /// Kills all processes of the control group and waits until it is empty, for a limited time.
-    async fn kill_processes(&self, id: InstanceId) {
-        let kill = async {
-            loop {
-                let left = self.cgroups.processes(id);
-                if left.is_empty() {
-                    return;
-                }
-                // Zero stands for a process of another namespace; kill(0) would signal our own group.
-                for pid in left.into_iter().filter(|pid| *pid > 1).filter_map(Pid::from_raw) {
-                    let _ = rustix::process::kill_process(pid, Signal::KILL);
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let _ = tokio::time::timeout(limits::AGENT_TOOL.into(), kill).await;
-    }
-
     /// Removes the control group and the network of this agent if it has no instances. Returns whether it has none.
     pub(crate) async fn clean_up(&self) -> bool {
+        self.remove_one_offs().await;
         self.cgroups.remove_parent();
         let is_empty = self.on_disk().is_ok_and(|instances| instances.is_empty());
         if is_empty {
@@ -491,6 +546,24 @@ impl Containers {
         self.network.addresses.release(id);
         Ok(())
     }
+}
+
+/// Kills all processes of the control group and waits until it is empty, for a limited time.
+pub(super) async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
+    let kill = async {
+        loop {
+            let left = cgroups.processes(id);
+            if left.is_empty() {
+                return;
+            }
+            // Zero stands for a process of another namespace; kill(0) would signal our own group.
+            for pid in left.into_iter().filter(|pid| *pid > 1).filter_map(Pid::from_raw) {
+                let _ = rustix::process::kill_process(pid, Signal::KILL);
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let _ = tokio::time::timeout(limits::AGENT_TOOL.into(), kill).await;
 }
 
 fn secrets_failed(error: &io::Error) -> StartError {

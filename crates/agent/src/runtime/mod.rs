@@ -6,11 +6,13 @@
 //!  cgroup ────────────┘
 //! ```
 
+pub(crate) mod bind;
 pub(crate) mod cgroup;
 pub(crate) mod container;
 pub(crate) mod exit_reason;
 mod known_servers;
 pub(crate) mod monitor;
+pub(crate) mod one_off;
 mod orphans;
 mod program_check;
 pub(crate) mod rootfs;

@@ -1,4 +1,4 @@
-//! Finds data in the scratch layer of an instance, which a restart deletes.
+//! Finds data in the scratch layer of an instance, which a restart deletes. Files in volumes are not in that layer.
 
 use std::{
     collections::VecDeque,
@@ -38,7 +38,8 @@ pub(crate) fn lost_at_restart(scratch: &Path) -> Option<String> {
     }
     (sum >= limits::SCRATCH_DATA.bytes()).then(|| {
         let size = ByteSize::from_bytes(sum.next_multiple_of(1 << if sum < 1 << 20 { 10 } else { 20 }));
-        format!("{LOST_AT_RESTART}: {size} of files, most of them in /{}", largest.1.display())
+        let folder = largest.1.display();
+        format!("{LOST_AT_RESTART}: {size} of files, most of them in /{folder}; [[volumes]] in the manifest keeps data")
     })
 }
 
@@ -60,7 +61,10 @@ mod tests {
         assert_eq!(lost_at_restart(dir.path()), None);
         write("var/lib/app/data/table", 3 << 20);
         let note = lost_at_restart(dir.path()).expect("there is data");
-        assert!(note.starts_with(LOST_AT_RESTART) && note.ends_with("in /var/lib/app/data"), "{note}");
+        assert!(
+            note.starts_with(LOST_AT_RESTART) && note.contains("in /var/lib/app/data; [[volumes]]"),
+            "{note}"
+        );
         assert_eq!(lost_at_restart(&dir.path().join("none")), None);
     }
 }

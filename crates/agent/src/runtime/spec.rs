@@ -4,7 +4,7 @@
 //! masked kernel paths. Resource limits use the names of cgroup version 1, which `runc` translates for version 2. Process
 //! limits never exceed those that the agent can set, because the start would fail.
 
-use super::{cgroup::Abilities, seccomp, user::Identity};
+use super::{bind::Bind, cgroup::Abilities, seccomp, user::Identity};
 use crate::{config_files, image::ImageConfig, secrets};
 use serde_json::{Value, json};
 use std::{
@@ -37,6 +37,7 @@ pub(crate) struct SpecInput<'a> {
     pub(crate) secrets: Option<&'a PathBuf>,
     /// The directory with its configuration, if it has any.
     pub(crate) config: Option<PathBuf>,
+    pub(crate) volumes: &'a [Bind],
     pub(crate) cgroup: String,
     pub(crate) abilities: Abilities,
     /// The init program on the host, if process 1 is an init.
@@ -239,9 +240,14 @@ fn mounts(input: &SpecInput<'_>) -> Value {
     let init = input.init.iter().map(|source| {
         json!({"destination": INIT, "type": "bind", "source": source, "options": ["bind", "ro", "nosuid", "nodev"]})
     });
-    all.as_array_mut()
-        .expect("it was made as one")
-        .extend(limits.into_iter().chain(secrets).chain(config).chain(init).chain(names));
+    let volumes = input.volumes.iter().map(|bind| {
+        json!({"destination": bind.mount.path, "type": "bind", "source": bind.source,
+               "options": ["bind", "rw", "nosuid", "nodev"]})
+    });
+    let list = all.as_array_mut().expect("it was made as one");
+    // First, so that a volume hides none of the others.
+    list.splice(..0, volumes);
+    list.extend(limits.into_iter().chain(secrets).chain(config).chain(init).chain(names));
     all
 }
 
@@ -283,6 +289,7 @@ mod tests {
         let image = ImageConfig { env: vec!["MODE=slow".into(), "OWN=1".into()], ..ImageConfig::default() };
         let init = PathBuf::from("/usr/bin/tini-static");
         let input = SpecInput {
+            volumes: &[],
             id: InstanceId::from_u128(9),
             spec,
             image: &image,

@@ -79,6 +79,20 @@ fn a_plan_stored_before_plans_named_their_epoch_is_read() {
 }
 
 #[test]
+fn an_agent_that_knows_no_volumes_refuses_a_stored_plan_that_has_some() {
+    let disk = SimDisk::new(1);
+    let version = |plan: NodePlan| {
+        open(&disk).expect("it is read").accept(plan).expect("stored");
+        let slot = Slot::open(Arc::new(disk.clone()), Path::new(DIR), "plan").expect("it opens");
+        let stored = slot.load().expect("it is read").expect("a plan").bytes;
+        serde_json::from_slice::<serde_json::Value>(&stored).expect("JSON")["version"].as_u64()
+    };
+    let volumes = [(types::VolumeId::from_u128(1), crate::live::volumes::empty())].into();
+    assert_eq!(version(NodePlan { volumes, ..fixtures::plan(5, &[1]) }), Some(2));
+    assert_eq!(version(fixtures::plan(6, &[1])), Some(1));
+}
+
+#[test]
 fn a_log_that_takes_over_is_told_of_every_instance_afresh() {
     let disk = SimDisk::new(1);
     let book = journal(&disk);

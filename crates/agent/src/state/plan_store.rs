@@ -17,7 +17,9 @@ use types::{
 };
 
 /// The version of the stored form.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+/// That of a plan without volumes. Agents that know only this one would start instances without their volumes.
+const WITHOUT_VOLUMES: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
 struct Stored<P> {
@@ -141,8 +143,8 @@ impl PlanStore {
             return if same { Ok(None) } else { Err(Refusal::Ambiguous(plan.generation)) };
         }
         check(&plan)?;
-        let bytes =
-            serde_json::to_vec(&Stored { version: VERSION, plan: &plan }).expect("a plan has only text keys");
+        let version = if plan.volumes.is_empty() { WITHOUT_VOLUMES } else { VERSION };
+        let bytes = serde_json::to_vec(&Stored { version, plan: &plan }).expect("a plan has only text keys");
         self.slot.store(&bytes)?;
         let plan = Arc::new(plan);
         self.current = Some(Arc::clone(&plan));

@@ -1,0 +1,241 @@
+//! The volumes of one run of an instance, and their hand-over.
+//!
+//! ```text
+//!  old:  runs ─────────────────────────────── stop signal ── ended
+//!  new:  mount ── create container ── waits (volume_in_use) ────────── snapshot ── start ── ready
+//!                                             └───────────────────── gap ─────────────────────┘
+//! ```
+//! `one_writer`: the program of an instance starts only with the exclusive claim of each of its volumes. It gets that
+//! when the plan names it, no task of this agent has the claim, and no earlier writer has a process on the machine. The
+//! last condition needs no memory, so it also holds for instances that an earlier agent started.
+
+use super::{
+    jobs,
+    lifecycle::{self, Load},
+    record::Writer,
+    volume::{Claim, Holder, Volume, inode},
+};
+use crate::runtime::{
+    bind::{Access, Bind},
+    container::StartError,
+};
+use futures_util::{FutureExt, future::select_all};
+use rt::{Clock, SystemClock};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::{sync::watch, time::timeout};
+use types::{
+    DurationMs, InstanceId, limits,
+    plan::{InstanceSpec, Reason},
+    volume::{Condition, Handover},
+};
+
+/// The volumes of an instance. Dropping it releases them.
+pub(crate) struct Attachment {
+    writer: Writer,
+    /// In the order of the specification.
+    claims: Vec<Claim>,
+    /// The directories that its container has.
+    bound: Vec<Option<u64>>,
+}
+
+impl Attachment {
+    pub(super) fn new(id: InstanceId, spec: &InstanceSpec, volumes: &[Arc<Volume>]) -> Self {
+        let writer = Writer { id, spec: spec.clone() };
+        Self { writer, claims: volumes.iter().map(Volume::claim).collect(), bound: Vec::new() }
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.claims.iter().map(|claim| &claim.volume)
+    }
+
+    /// Takes the volumes of an instance that runs already.
+    pub(super) fn adopted(mut self) -> Self {
+        self.claims.iter_mut().for_each(Claim::adopt);
+        self
+    }
+
+    /// Waits until all volumes can be used, without keeping them mounted. `report` is told why they cannot, unless one
+    /// is created within a moment.
+    pub(super) async fn usable(volumes: &[Arc<Volume>], report: impl Fn(StartError)) {
+        let began = Instant::now();
+        loop {
+            let mut changes = Changes::of(volumes.iter());
+            let Some((volume, obstacle)) =
+                volumes.iter().find_map(|volume| Some((volume, volume.obstacle()?)))
+            else {
+                return;
+            };
+            let is_new = volume.record().report.condition == Condition::Creating;
+            if !is_new || began.elapsed() >= Duration::from(limits::VOLUME_LOOK) {
+                report(obstacle);
+            }
+            changes.next(limits::VOLUME_LOOK).await;
+        }
+    }
+
+    /// Whether the instance is the writer of all its volumes.
+    pub(crate) fn access(&self) -> Access {
+        if self.claims.iter().all(Claim::is_exclusive) { Access::Writer } else { Access::Waiting }
+    }
+
+    /// Makes the instance the writer of all its volumes, or of none.
+    pub(crate) fn try_take(&mut self) -> Access {
+        let id = self.writer.id;
+        // Looked at first: giving back a part wakes all that wait, this instance too.
+        let is_free = |volume: &Arc<Volume>| volume.is_offered_to(id) && !volume.has_processes();
+        if self.volumes().all(is_free)
+            && !self.claims.iter_mut().all(|claim| claim.make_exclusive(Holder::Starting))
+        {
+            self.claims.iter_mut().for_each(Claim::share);
+        }
+        self.access()
+    }
+
+    /// Waits until the instance is the writer.
+    ///
+    /// # Errors
+    /// A volume cannot be used any more.
+    pub(crate) async fn take(&mut self) -> Result<(), StartError> {
+        loop {
+            let mut changes = Changes::of(self.volumes());
+            if let Some(obstacle) = self.volumes().find_map(|volume| volume.obstacle()) {
+                return Err(obstacle);
+            }
+            if self.try_take() == Access::Writer {
+                return Ok(());
+            }
+            // Nothing announces the end of processes that no supervisor holds.
+            let is_next = self.volumes().all(|volume| volume.is_offered_to(self.writer.id));
+            changes.next(if is_next { limits::VOLUME_WRITER_LOOK } else { limits::VOLUME_LOOK }).await;
+        }
+    }
+
+    /// What an instance that is prepared reports while it is not the writer.
+    pub(crate) fn in_use() -> StartError {
+        StartError::new(Reason::VolumeInUse, &"it is prepared, and starts when its volumes are released")
+    }
+
+    /// Mounts the volumes for a container. Their writer first grows those that waited for that.
+    ///
+    /// # Errors
+    /// One cannot be mounted.
+    pub(crate) async fn mount(&mut self) -> Result<Vec<Bind>, StartError> {
+        let mut binds = Vec::new();
+        for (claim, mount) in self.claims.iter().zip(&self.writer.spec.volumes) {
+            if claim.is_exclusive() && is_too_small(&claim.volume) {
+                let grown =
+                    claim.volume.on_thread(|volume| volume.operate(|life| life.grow(Load::Idle))).await;
+                if let Err(error) = grown {
+                    tracing::warn!(volume = %mount.volume, %error, "cannot grow; it is used at its old size");
+                }
+            }
+            claim.mount().await?;
+            binds.push(Bind { source: claim.data(), mount: mount.clone() });
+        }
+        self.bound = self.inodes();
+        Ok(binds)
+    }
+
+    /// Whether a container that was created while another instance had the volumes has to be created again: a volume
+    /// has to be unmounted to grow, or its directory was replaced.
+    pub(crate) fn is_outdated(&self) -> bool {
+        let waits = |volume: &Arc<Volume>| {
+            let size = volume.plan.borrow().size;
+            volume.record().report.grow_error == Some(lifecycle::waits_to_grow(size))
+        };
+        self.volumes().any(waits) || self.bound != self.inodes()
+    }
+
+    fn inodes(&self) -> Vec<Option<u64>> {
+        self.claims.iter().map(|claim| inode(&claim.data())).collect()
+    }
+
+    /// The last step before the program starts: snapshots if its release is new, and the record of the writer.
+    ///
+    /// # Errors
+    /// A volume cannot be used any more. A full pool or disk does not keep the instance from starting.
+    pub(crate) async fn begin(&self) -> Result<(), StartError> {
+        assert_eq!(self.access(), Access::Writer, "one_writer");
+        for volume in self.volumes() {
+            let previous = volume.record().writer.as_ref().map(|writer| writer.spec.release);
+            if let (Some(previous), Some(release)) = (previous, self.writer.spec.release)
+                && Some(release) > previous
+                && let Err(error) = jobs::snapshot_before_release(volume, release).await
+            {
+                tracing::warn!(volume = %volume.id, release, error, "the release starts without a snapshot");
+            }
+            let writer = self.writer.clone();
+            let stored = volume.update(|record| {
+                record.writer = Some(writer);
+                record.jobs.mark_used(SystemClock.now());
+            });
+            if let Err(error) = stored.await {
+                tracing::warn!(volume = %volume.id, %error, "its writer cannot be stored");
+            }
+        }
+        self.volumes().find_map(|volume| volume.obstacle()).map_or(Ok(()), Err)
+    }
+
+    /// The instance is ready. That ends a hand-over.
+    pub(crate) fn ready(&self) {
+        for Claim { volume, .. } in self.claims.iter().filter(|claim| claim.is_exclusive()) {
+            let mut since = None;
+            volume.state.send_if_modified(|state| {
+                (state.holder, since) = (Some(Holder::Ready), state.handed_over.take());
+                false
+            });
+            let Some(since) = since else { continue };
+            let gap = DurationMs::from_ms(u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX));
+            let (volume, handover) =
+                (Arc::clone(volume), Handover { to: self.writer.id, at: SystemClock.now(), gap });
+            tracing::info!(volume = %volume.id, instance = %handover.to, %gap, "handed over");
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = volume.update_blocking(|record| record.report.handover = Some(handover)) {
+                    tracing::warn!(volume = %volume.id, %error, "its hand-over cannot be stored");
+                }
+            });
+        }
+    }
+
+    /// The instance gets its stop signal now. If another one is to follow, the gap begins, unless it has begun: a
+    /// release that never became ready is part of it.
+    pub(crate) fn stopping(&self) {
+        for volume in self.volumes() {
+            if volume.plan.borrow().writer.is_some_and(|next| next != self.writer.id) {
+                volume.state.send_if_modified(|state| {
+                    state.handed_over.get_or_insert_with(Instant::now);
+                    false
+                });
+            }
+        }
+    }
+
+    /// Waits until one of the volumes must not be written any more.
+    pub(crate) async fn revoked(&self) -> StartError {
+        if self.claims.is_empty() {
+            return std::future::pending().await;
+        }
+        select_all(self.volumes().map(|volume| volume.revoked().boxed())).await.0
+    }
+}
+
+fn is_too_small(volume: &Volume) -> bool {
+    volume.record().report.size < volume.plan.borrow().size
+}
+
+/// Changes of at least one volume from now on.
+struct Changes(Vec<watch::Receiver<super::volume::State>>);
+
+impl Changes {
+    fn of<'a>(volumes: impl Iterator<Item = &'a Arc<Volume>>) -> Self {
+        Self(volumes.map(|volume| volume.state.subscribe()).collect())
+    }
+
+    async fn next(&mut self, at_most: DurationMs) {
+        let any = select_all(self.0.iter_mut().map(|changes| changes.changed().boxed()));
+        let _ = timeout(at_most.into(), any).await;
+    }
+}

@@ -1,0 +1,121 @@
+//! Copies files into and out of volumes for a client: see [`api::copy`].
+//!
+//! A copy out reads a temporary snapshot, so it is of one moment, and works beside an instance and on a fenced volume. A copy
+//! in has the volume to itself.
+
+use super::{Volume, Volumes};
+use crate::archive::{self, Owners};
+use api::{
+    NodeClient,
+    copy::{self, CopyAsk, Direction, Frame},
+};
+use futures_util::StreamExt;
+use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, Write},
+    path::Path,
+    sync::Arc,
+};
+use tokio::sync::mpsc;
+use types::{VolumeId, limits};
+
+/// The volumes that are being copied.
+#[derive(Default)]
+pub(super) struct Copies(Arc<Mutex<BTreeSet<VolumeId>>>);
+
+/// The one copy of a volume, until it is dropped.
+struct Running {
+    all: Arc<Mutex<BTreeSet<VolumeId>>>,
+    volume: Arc<Volume>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.all.lock().remove(&self.volume.id);
+    }
+}
+
+impl Volumes {
+    /// Runs a copy in a task of its own.
+    pub(crate) fn copy(&self, ask: CopyAsk) {
+        let Some(client) = self.context.link.copies() else { return };
+        let running = self.begin_copy(ask.volume);
+        tokio::spawn(async move {
+            let answered = match (running, ask.direction) {
+                (Ok(running), Direction::Out) => {
+                    let path = ask.path.clone();
+                    client.answer_copy(&ask, copy::produce(move |to| copy_out(&running, &path, to))).await
+                }
+                (running, _) => {
+                    let (outcome, frames) = mpsc::channel(1);
+                    let work = async {
+                        let last = match running {
+                            Ok(running) => copy_in(&running.volume, &client, &ask).await,
+                            Err(why) => Frame::Refused(why),
+                        };
+                        let _client_has_left = { outcome }.send(last).await;
+                    };
+                    tokio::join!(client.answer_copy(&ask, copy::encode(frames)), work).0
+                }
+            };
+            if let Err(error) = answered {
+                tracing::warn!(volume = %ask.volume, %error, "the answer to a copy was not delivered");
+            }
+        });
+    }
+
+    fn begin_copy(&self, id: VolumeId) -> Result<Running, String> {
+        let volume = self.get(id).ok_or("its node does not have the volume yet")?;
+        let mut all = self.copies.0.lock();
+        if all.len() >= limits::VOLUME_COPIES {
+            return Err(format!("its node runs {} copies already; wait for one", all.len()));
+        }
+        match all.insert(id) {
+            true => Ok(Running { all: Arc::clone(&self.copies.0), volume }),
+            false => Err("another copy of the volume is running; wait for it".into()),
+        }
+    }
+}
+
+/// In an image from a foreign backup, even the top directory may be a link.
+fn open_top(dir: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(dir, flags, Mode::empty())?.into())
+}
+
+fn copy_out(Running { volume, .. }: &Running, path: &str, to: &mut dyn Write) -> io::Result<()> {
+    let pool = &volume.context.pool;
+    let dir = pool.mount_copy(volume.id).map_err(io::Error::other);
+    let packed = dir.and_then(|dir| archive::pack(&open_top(&dir)?, path.as_ref(), to));
+    if let Err(error) = pool.delete(pool::Image::Copy(volume.id)) {
+        tracing::warn!(volume = %volume.id, %error, "the snapshot of a copy stays until the next copy or start");
+    }
+    packed
+}
+
+/// Returns the last frame of the answer.
+async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, ask: &CopyAsk) -> Frame {
+    let claim = match volume.claim_for_copy().await {
+        Ok(claim) => claim,
+        Err(why) => return Frame::Refused(why),
+    };
+    let input = match client.copy_input(ask).await {
+        Ok(input) => input,
+        Err(error) => return Frame::Refused(error.to_string()),
+    };
+    let (dir, path) = (claim.data(), ask.path.clone());
+    let owners = if ask.keep_owners { Owners::Archive } else { Owners::Directory };
+    let stored = copy::consume(input.take_until(claim.revoked()), move |from| {
+        let top = open_top(&dir)?;
+        let unpacked = archive::unpack(from, &top, path.as_ref(), owners);
+        unpacked.and(rustix::fs::syncfs(&top).map_err(io::Error::from))
+    });
+    match (stored.await, volume.obstacle()) {
+        (_, Some(obstacle)) => Frame::Failed(obstacle.detail),
+        (Err(why), None) => Frame::Failed(why),
+        (Ok(()), None) => Frame::End,
+    }
+}

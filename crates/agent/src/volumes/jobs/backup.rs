@@ -1,0 +1,238 @@
+//! Backups: a temporary snapshot is copied to the volume's repository, and old backups are removed from it.
+
+use super::{
+    BACKGROUND, Failed, background, blocking, finish, progress, retention,
+    schedule::{NOW, remaining},
+    snapshots, store,
+};
+use crate::volumes::{Record, RecordError, Volume};
+use rt::{Clock, SystemClock};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use types::{
+    Timestamp, limits,
+    volume::{Backup, BackupStore, Failure, Origin, TaskResult},
+};
+
+const GONE: &str = "the repository is gone; mount the store again, or start a new repository with `holdfast volumes backup NAME`";
+
+/// What is to be done for a repository.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Upkeep {
+    /// Backups that are no longer reported, and go with the next prune.
+    expired: Vec<String>,
+    pruned: Option<Timestamp>,
+    has_prune_failed: bool,
+    /// Damage was found. Without a repair, new backups would refer to the damaged data.
+    pub(super) needs_repair: bool,
+    /// No verification has passed since damage was found.
+    pub(super) was_damaged: bool,
+}
+
+/// An opened repository.
+#[derive(Clone)]
+pub(super) struct Repository {
+    opened: Arc<restic::Repository>,
+    store: Arc<BackupStore>,
+}
+
+/// A backup that was made.
+struct Made {
+    backup: Backup,
+    listed: Vec<Backup>,
+    /// Why the `after` command failed.
+    warning: Option<Failed>,
+    repository: Repository,
+}
+
+type Opened = Result<restic::Repository, restic::Error>;
+
+impl Repository {
+    /// Opens the repository at `url`, or else the volume's own, with the secrets of the volume's store.
+    pub(super) async fn open(
+        volume: &Arc<Volume>,
+        url: Option<&str>,
+        open: impl FnOnce(&str, &BackupStore, Handle, CancellationToken) -> Opened + Send + 'static,
+        cancel: &CancellationToken,
+    ) -> Result<Self, Failed> {
+        let (store, cancel) = (store::get(volume).await?, cancel.clone());
+        let url = url.map_or_else(|| BackupStore::repository(&store.url, volume.id), str::to_owned);
+        let work = move || match open(&url, &store, BACKGROUND.handle().clone(), cancel) {
+            Ok(opened) => Ok(Self { opened: Arc::new(opened), store: Arc::new(store) }),
+            Err(error) => Err(Failed::of_repository(&error, &store)),
+        };
+        background(work).await
+    }
+
+    /// Works with it in the background.
+    pub(super) async fn call<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&restic::Repository) -> Result<T, restic::Error> + Send + 'static,
+    ) -> Result<T, Failed> {
+        let Self { opened, store } = self.clone();
+        background(move || work(&opened).map_err(|error| Failed::of_repository(&error, &store))).await
+    }
+}
+
+/// Makes a backup and records how that ended, unless it was cancelled.
+pub(super) async fn run(
+    volume: &Arc<Volume>,
+    task: Option<u64>,
+    cancel: &CancellationToken,
+) -> Result<(), RecordError> {
+    volume.set_activity(Some("backing up".into()));
+    let made = back_up(volume, task, cancel).await;
+    if made.is_err() && cancel.is_cancelled() {
+        return Ok(());
+    }
+    volume.context.jobs.backups.add(made.as_ref().err());
+    let Made { backup, listed, warning, repository } = match made {
+        Ok(made) => made,
+        Err(error) => {
+            tracing::warn!(volume = %volume.id, %error, "backup failed");
+            let result = task.map(|task| (task, TaskResult::Failed(error.text())));
+            let record = move |record: &mut Record| {
+                record.jobs.schedule.backup.fail(SystemClock.now());
+                record.jobs.repository.needs_repair |= matches!(error, Failed::Repository(_));
+                record.report.backup_failure = Some(error.report());
+            };
+            return finish(volume, result, record).await;
+        }
+    };
+    tracing::info!(volume = %volume.id, id = backup.id, added = %backup.added, took = %backup.took, "backed up");
+    let result = task.map(|task| (task, TaskResult::Backup(backup.id.clone())));
+    let warning = warning.map(|error| Failed::from(format!("the backup was made, but {error}")).report());
+    let (policy, wanted, failure) = (volume.plan.borrow().backup.clone(), wanted(volume), warning.clone());
+    let record = move |record: &mut Record| {
+        record.jobs.schedule.backup.complete(backup.at);
+        reconcile(record, listed.into_iter().filter(|other| other.id != backup.id).collect());
+        let (report, upkeep) = (&mut record.report, &mut record.jobs.repository);
+        report.backups.push(backup);
+        upkeep.expired.extend(retention::expired_backups(&report.backups, policy.as_ref(), &wanted));
+        report.backups.retain(|backup| !upkeep.expired.contains(&backup.id));
+        // Otherwise the alert would end with each backup, and begin again with its prune.
+        if !upkeep.has_prune_failed {
+            report.backup_failure = failure;
+        }
+    };
+    finish(volume, result, record).await?;
+    match prune(volume, &repository).await {
+        Some(pruned) if !cancel.is_cancelled() => record_prune(volume, pruned, warning).await,
+        _ => Ok(()),
+    }
+}
+
+/// Records which backups were forgotten. `warning` is what remains to be said of the backup if the prune succeeded.
+async fn record_prune(
+    volume: &Arc<Volume>,
+    pruned: Result<Vec<String>, Failed>,
+    warning: Option<Failure>,
+) -> Result<(), RecordError> {
+    let record = move |record: &mut Record| {
+        let upkeep = &mut record.jobs.repository;
+        upkeep.has_prune_failed = pruned.is_err();
+        record.report.backup_failure = match pruned {
+            Ok(forgotten) => {
+                upkeep.expired.retain(|id| !forgotten.contains(id));
+                upkeep.pruned = Some(SystemClock.now());
+                warning
+            }
+            Err(error) => {
+                upkeep.needs_repair |= matches!(error, Failed::Repository(_));
+                Some(
+                    Failed::from(format!("the backup was made, but removing old ones failed: {error}"))
+                        .report(),
+                )
+            }
+        };
+    };
+    volume.update(record).await
+}
+
+/// Makes the report list what the repository has.
+pub(super) fn reconcile(record: &mut Record, mut listed: Vec<Backup>) {
+    let expired = &mut record.jobs.repository.expired;
+    expired.retain(|id| listed.iter().any(|backup| backup.id == *id));
+    listed.retain(|backup| !expired.contains(&backup.id));
+    record.report.backups = retention::reconcile(&record.report.backups, listed);
+}
+
+async fn back_up(
+    volume: &Arc<Volume>,
+    task: Option<u64>,
+    cancel: &CancellationToken,
+) -> Result<Made, Failed> {
+    // A store that is not mounted looks empty. Only a user may decide that the backups in it are lost.
+    let known =
+        volume.record().report.backups.last().filter(|_| task.is_none()).map(|last| last.repository.clone());
+    let open = move |url: &str, store: &BackupStore, runtime, cancel| {
+        if known.as_deref() != Some(url) {
+            return restic::Repository::open_or_init(url, store, runtime, cancel);
+        }
+        restic::Repository::open(url, store, runtime, cancel).map_err(|error| match error {
+            restic::Error::NoRepository { url } => restic::Error::Store { url, why: GONE.into() },
+            error => error,
+        })
+    };
+    // First, so that the app is not disturbed for a store that cannot be used.
+    let repository = Repository::open(volume, None, open, cancel).await?;
+    if volume.record().jobs.repository.needs_repair {
+        volume.set_activity(Some("repairing the repository".into()));
+        let damaged = repository.call(restic::Repository::repair).await?;
+        tracing::warn!(volume = %volume.id, damaged, "removed damaged files from the repository");
+        volume.update(|record| record.jobs.repository.needs_repair = false).await?;
+    }
+    let taken = snapshots::take_for_backup(volume).await?;
+    let (own, plan, at) = (Arc::clone(volume), volume.plan.borrow().clone(), taken.at);
+    let copy = repository.call(move |repository| {
+        let source = restic::Source {
+            image: &own.context.pool.snapshot_path(own.id, pool::Snapshot::Backup),
+            cluster: &own.cluster(),
+            volume: own.id,
+            label: &plan.label,
+            at,
+            rate: plan.backup.and_then(|policy| policy.rate),
+        };
+        repository.back_up(&source, &progress(&own, "backing up"))
+    });
+    let backup = copy.await;
+    let own = Arc::clone(volume);
+    let removed = blocking(move || own.context.pool.delete_snapshot(own.id, pool::Snapshot::Backup));
+    if let Err(error) = removed.await {
+        tracing::warn!(volume = %volume.id, %error, "the snapshot of a backup stays until the next one");
+    }
+    let backup = backup?;
+    let listed = repository.call(restic::Repository::list).await?;
+    Ok(Made { backup, listed, warning: taken.after, repository })
+}
+
+/// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.
+async fn prune(volume: &Arc<Volume>, repository: &Repository) -> Option<Result<Vec<String>, Failed>> {
+    let (upkeep, wanted) = (volume.record().jobs.repository.clone(), wanted(volume));
+    let mut forget = upkeep.expired;
+    forget.retain(|id| !wanted.iter().any(|prefix| id.starts_with(prefix)));
+    let is_time =
+        upkeep.pruned.is_none_or(|at| remaining(at, limits::VOLUME_PRUNE_INTERVAL, SystemClock.now()) == NOW);
+    let is_due = forget.len() >= if is_time { 1 } else { limits::VOLUME_PRUNE_BATCH };
+    if !is_due && !upkeep.has_prune_failed {
+        return None;
+    }
+    volume.set_activity(Some("removing old backups".into()));
+    Some(repository.call(move |repository| repository.prune(&forget).map(|()| forget)).await)
+}
+
+/// The ids, or their beginnings, of backups that volumes of this node are still to be made from.
+fn wanted(volume: &Volume) -> Vec<String> {
+    let plan = volume.context.plans.borrow().clone();
+    let id = |origin: &Origin| match origin {
+        Origin::Backup { id, .. } => Some(id.clone()),
+        Origin::Empty | Origin::Snapshot { .. } => None,
+    };
+    plan.iter()
+        .flat_map(|plan| plan.volumes.values())
+        .filter_map(|planned| id(planned.origin.as_ref()?))
+        .collect()
+}

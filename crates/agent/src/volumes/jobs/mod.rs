@@ -1,0 +1,384 @@
+//! Snapshots, backups, verifications and restores of a volume. None of them needs a server.
+//!
+//! ```text
+//!   snapshot tasks, expiry ───────────────────────────────▶ snapshots.rs ──▶ pool
+//!   backup and verify tasks ─┬─▶ one at a time per node ─┬─▶ backup.rs ────▶ repository
+//!   schedule.rs ─────────────┘                           └─▶ verify.rs ◀───┘
+//! ```
+//! The two lines run side by side, so a snapshot does not wait for a backup. Each takes its tasks in order. A task is
+//! done when its result is in the record; one that a crash has interrupted runs again.
+
+mod backup;
+mod restore;
+mod retention;
+mod schedule;
+mod snapshots;
+mod store;
+mod verify;
+
+pub(crate) use restore::restore;
+pub(crate) use snapshots::snapshot_before_release;
+
+use super::{Record, RecordError, Volume, blocking, error_text};
+use rt::{Clock, SystemClock};
+use schedule::{Facts, Job, NOW, Schedule};
+use serde::{Deserialize, Serialize};
+use std::{
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{
+    runtime::{Builder, Runtime},
+    sync::{Mutex, Notify, Semaphore},
+    time::{Instant, sleep},
+};
+use tokio_util::sync::CancellationToken;
+use types::{
+    DurationMs, Timestamp, limits,
+    volume::{BackupStore, Failure, Task, TaskResult, VolumePlan},
+};
+
+/// Between two looks at something that does not announce its changes.
+const POLL: Duration = Duration::from_millis(250);
+
+/// How long other volumes wait for one backup or verification. With a low rate or a slow store it can take days.
+const TURN: Duration = Duration::from_secs(600);
+
+/// The threads of backups, verifications and restores. They have a low priority for processor and disk, and share
+/// nothing with those that renew leases and run probes.
+static BACKGROUND: LazyLock<Runtime> = LazyLock::new(|| {
+    // Not relative to the current priority: these threads start each other.
+    let lower = || {
+        if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10) {
+            tracing::debug!(%error, "a thread keeps its priority");
+        }
+    };
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(2).thread_name("volume-jobs").on_thread_start(lower).enable_all();
+    builder.build().expect("threads can be started")
+});
+
+/// What must survive a restart of the agent.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct State {
+    snapshots: snapshots::State,
+    schedule: Schedule,
+    repository: backup::Upkeep,
+}
+
+/// What the jobs of one volume share.
+#[derive(Default)]
+pub(crate) struct Shared {
+    /// Held while a snapshot is taken or deleted.
+    snapshots: Arc<Mutex<()>>,
+    /// Notified after a hand-over's snapshot.
+    snapshot_taken: Notify,
+}
+
+/// What the jobs of all volumes share.
+pub(crate) struct Node {
+    /// Held during a backup or verification, for at most [`TURN`].
+    turn: Mutex<()>,
+    /// Restores do not wait for backups: an app waits for them.
+    restores: Semaphore,
+    key: store::Key,
+    backups: Counter,
+    verifications: Counter,
+}
+
+#[derive(Default)]
+struct Counter {
+    all: AtomicU64,
+    failed: AtomicU64,
+}
+
+/// Why a job failed, for users.
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    /// The repository is damaged.
+    #[error("{0}")]
+    Repository(String),
+    /// The backup was restored, but its content is of no use.
+    #[error("{0}")]
+    Content(String),
+    /// This says nothing about any backup.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl State {
+    /// Notes that the volume has a writer or content, which starts its backups.
+    pub(crate) fn mark_used(&mut self, now: Timestamp) {
+        self.schedule.used_since.get_or_insert(now);
+    }
+}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self {
+            turn: Mutex::default(),
+            restores: Semaphore::new(limits::NODE_RESTORES),
+            key: store::Key::default(),
+            backups: Counter::default(),
+            verifications: Counter::default(),
+        }
+    }
+}
+
+impl Node {
+    /// Its metrics, with name and help.
+    pub(super) fn counters(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let Self { backups, verifications, .. } = self;
+        let all = [
+            ("volume_backups_total", "Backups of volumes, also failed ones.", &backups.all),
+            ("volume_backup_failures_total", "Backups of volumes that failed.", &backups.failed),
+            ("volume_verifications_total", "Verifications of backups, also failed ones.", &verifications.all),
+            ("volume_verification_failures_total", "Verifications that failed.", &verifications.failed),
+        ];
+        all.map(|(name, help, counter)| (name, help, counter.load(Relaxed))).into()
+    }
+}
+
+impl Counter {
+    fn add(&self, failed: Option<&Failed>) {
+        self.all.fetch_add(1, Relaxed);
+        self.failed.fetch_add(u64::from(failed.is_some()), Relaxed);
+    }
+}
+
+impl Failed {
+    fn of_repository(error: &restic::Error, store: &BackupStore) -> Self {
+        let text = store::redact(&error.to_string(), store);
+        if error.is_damage() { Self::Repository(text) } else { Self::Other(text) }
+    }
+
+    /// The text for a report.
+    fn text(&self) -> String {
+        error_text(self)
+    }
+
+    fn report(&self) -> Failure {
+        Failure { at: SystemClock.now(), error: self.text() }
+    }
+}
+
+impl From<String> for Failed {
+    fn from(text: String) -> Self {
+        Self::Other(text)
+    }
+}
+
+impl From<&str> for Failed {
+    fn from(text: &str) -> Self {
+        Self::Other(text.into())
+    }
+}
+
+impl From<pool::Error> for Failed {
+    fn from(error: pool::Error) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+impl From<RecordError> for Failed {
+    fn from(error: RecordError) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+/// Runs the jobs of a volume that is ready. After `cancel` it returns when no thread or mount of them is left.
+pub(crate) async fn run(volume: Arc<Volume>, cancel: CancellationToken) {
+    let cancel = cancel.child_token();
+    // The threads also end if this is dropped.
+    let _threads = cancel.clone().drop_guard();
+    tokio::join!(snapshots::run(&volume, &cancel), run_backups(&volume, &cancel));
+}
+
+/// Removes what is kept of a volume outside the pool and its record.
+pub(crate) async fn forget(volume: &Arc<Volume>) {
+    let own = Arc::clone(volume);
+    if let Err(error) = blocking(move || store::write(&own, None)).await {
+        tracing::warn!(volume = %volume.id, %error, "cannot remove the copy of the backup store");
+    }
+}
+
+/// Makes and verifies backups, as tasks and the schedule say.
+async fn run_backups(volume: &Arc<Volume>, cancel: &CancellationToken) {
+    let mut plans = volume.plan.subscribe();
+    let mut planner = Planner::default();
+    while !cancel.is_cancelled() {
+        let plan = plans.borrow_and_update().clone();
+        let wait = match cancel.run_until_cancelled(planner.next(volume, &plan)).await {
+            None => return,
+            Some(Next::Wait(wait)) => wait,
+            Some(Next::Run(job, task)) => match run_job(volume, job, task, cancel).await {
+                Ok(()) => continue,
+                Err(error) => {
+                    tracing::error!(volume = %volume.id, ?job, %error, "cannot record a job; it is repeated");
+                    limits::VOLUME_BACKUP_RETRY.0.into()
+                }
+            },
+        };
+        tokio::select! {
+            () = cancel.cancelled() => {}
+            _ = plans.changed() => {}
+            () = sleep(wait) => {}
+        }
+    }
+}
+
+async fn run_job(
+    volume: &Arc<Volume>,
+    job: Job,
+    task: Option<u64>,
+    cancel: &CancellationToken,
+) -> Result<(), RecordError> {
+    volume.set_activity(Some("waiting for the backup or verification of another volume".into()));
+    let done = match (cancel.run_until_cancelled(volume.context.jobs.turn.lock()).await, job) {
+        (None, _) => Ok(()),
+        (Some(turn), Job::Backup) => in_turn(turn, backup::run(volume, task, cancel)).await,
+        (Some(turn), Job::Verify) => in_turn(turn, verify::run(volume, task, cancel)).await,
+    };
+    volume.set_activity(None);
+    done
+}
+
+/// Runs a job to its end, and gives up its turn after [`TURN`].
+async fn in_turn<T>(turn: impl Sized, job: impl Future<Output = T>) -> T {
+    let mut job = std::pin::pin!(job);
+    if let Ok(done) = tokio::time::timeout(TURN, &mut job).await {
+        return done;
+    }
+    drop(turn);
+    job.await
+}
+
+enum Next {
+    /// A job, and its task unless it is scheduled.
+    Run(Job, Option<u64>),
+    Wait(Duration),
+}
+
+/// Decides what the backups of a volume do next.
+#[derive(Default)]
+struct Planner {
+    store: Option<BackupStore>,
+    refreshed: Option<Instant>,
+    /// Since when a backup waits for the writer to be ready.
+    deferred: Option<Instant>,
+}
+
+impl Planner {
+    async fn next(&mut self, volume: &Arc<Volume>, plan: &VolumePlan) -> Next {
+        let job = |task| match task {
+            Task::Backup => Some(Job::Backup),
+            Task::Verify => Some(Job::Verify),
+            Task::Snapshot | Task::DeleteSnapshot(_) => None,
+        };
+        let task = open_tasks(plan, &volume.record()).find_map(|(number, task)| Some((number, job(task)?)));
+        if let Some((number, job)) = task {
+            // The job may find another store.
+            self.refreshed = None;
+            return Next::Run(job, Some(number));
+        }
+        let refresh = Duration::from(limits::VOLUME_STORE_REFRESH);
+        let Some(policy) = &plan.backup else { return Next::Wait(refresh) };
+        if self.refreshed.is_none_or(|at| at.elapsed() >= refresh) {
+            self.refresh(volume).await;
+        }
+        let record = volume.record();
+        let repository = self.store.as_ref().map(|store| BackupStore::repository(&store.url, volume.id));
+        let facts = Facts {
+            policy,
+            report: &record.report,
+            repository: repository.as_deref(),
+            now: SystemClock.now(),
+        };
+        match record.jobs.schedule.next(facts) {
+            None => Next::Wait(POLL * 4),
+            Some((Job::Backup, NOW)) if self.waits_for_writer(volume, plan) => Next::Wait(POLL),
+            Some((job, NOW)) => {
+                (self.refreshed, self.deferred) = (None, None);
+                Next::Run(job, None)
+            }
+            Some((_, wait)) => Next::Wait(refresh.min(wait.into())),
+        }
+    }
+
+    /// Fetches the store, which also keeps its copy fresh. Failed jobs are due again if it has changed.
+    async fn refresh(&mut self, volume: &Arc<Volume>) {
+        let store = store::get(volume).await.ok();
+        if store.is_some() && store != self.store {
+            let retry = volume.update(|record| {
+                let Schedule { backup, verify, .. } = &mut record.jobs.schedule;
+                for (at, _) in [&mut backup.failed, &mut verify.failed].into_iter().flatten() {
+                    *at = Timestamp::ZERO;
+                }
+            });
+            if let Err(error) = retry.await {
+                tracing::warn!(volume = %volume.id, %error, "failed backups are not repeated early");
+            }
+        }
+        (self.store, self.refreshed) = (store, Some(Instant::now()));
+    }
+
+    /// An app that is starting cannot run its snapshot commands, and at its first start its files are incomplete.
+    fn waits_for_writer(&mut self, volume: &Volume, plan: &VolumePlan) -> bool {
+        let has_commands = !plan.snapshot.before.is_empty() || !plan.snapshot.after.is_empty();
+        let is_first = volume.record().report.backups.is_empty();
+        let is_starting = !volume.is_writer_ready()
+            && (snapshots::writer(volume).is_some() || is_first && plan.writer.is_some());
+        let limit = Duration::from(limits::VOLUME_BACKUP_WRITER_WAIT);
+        (has_commands || is_first)
+            && is_starting
+            && self.deferred.get_or_insert_with(Instant::now).elapsed() < limit
+    }
+}
+
+/// The tasks without a result, in order.
+fn open_tasks<'a>(plan: &'a VolumePlan, record: &'a Record) -> impl Iterator<Item = (u64, Task)> {
+    let all = plan.tasks.iter().map(|(number, task)| (*number, *task));
+    all.filter(|(number, _)| !record.report.results.contains_key(number))
+}
+
+/// Changes the record, and adds the result of a task in the same step.
+async fn finish(
+    volume: &Arc<Volume>,
+    result: Option<(u64, TaskResult)>,
+    change: impl FnOnce(&mut Record) + Send + 'static,
+) -> Result<(), RecordError> {
+    let plans = volume.plan.subscribe();
+    let update = volume.update(move |record| {
+        change(record);
+        record.report.results.extend(result);
+        retention::trim_results(&mut record.report.results, &plans.borrow().tasks);
+    });
+    update.await
+}
+
+/// Runs long work that blocks, at a low priority.
+async fn background<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failed> + Send + 'static,
+) -> Result<T, Failed> {
+    BACKGROUND.spawn_blocking(work).await.map_err(|error| error.to_string())?
+}
+
+/// Shows progress in the activity of a volume.
+fn progress<'a>(volume: &'a Volume, what: &'static str) -> impl Fn(u64, u64) + Sync + 'a {
+    volume.set_activity(Some(what.into()));
+    let shown = AtomicU64::new(u64::MAX);
+    move |done, all| {
+        let percent = (done.saturating_mul(100) / all.max(1)).min(100);
+        if shown.swap(percent, Relaxed) != percent {
+            volume.set_activity(Some(format!("{what}, {percent} %")));
+        }
+    }
+}
+
+fn millis(span: Duration) -> DurationMs {
+    DurationMs::from_ms(span.as_millis().try_into().unwrap_or(u64::MAX))
+}

@@ -1,0 +1,70 @@
+//! Fills a new volume, or a temporary copy, from a backup.
+
+use super::{Failed, backup::Repository, progress};
+use crate::volumes::Volume;
+use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
+use tokio_util::sync::CancellationToken;
+use types::{limits, volume::Backup};
+
+/// Creates a volume from a backup, at the size of the backup. It exists only once it is whole.
+///
+/// # Errors
+/// A text for users. Nothing of the volume is left.
+pub(crate) async fn restore(
+    volume: &Arc<Volume>,
+    repository: &str,
+    id: &str,
+    cluster: Option<&str>,
+    cancel: &CancellationToken,
+) -> Result<(), String> {
+    let cancel = cancel.child_token();
+    // The threads also end if this is dropped.
+    let _threads = cancel.clone().drop_guard();
+    let work = async {
+        volume.set_activity(Some("waiting for other restores".into()));
+        let _turn =
+            cancel.run_until_cancelled(volume.context.jobs.restores.acquire()).await.ok_or("cancelled")?;
+        volume.set_activity(Some("restoring".into()));
+        let repository =
+            Repository::open(volume, Some(repository), restic::Repository::open, &cancel).await?;
+        let (id, cluster) = (id.to_owned(), cluster.map(str::to_owned));
+        let backup = repository.call(move |repository| repository.find(&id, cluster.as_deref())).await?;
+        fill(volume, &repository, &backup, volume.id.into(), "restoring").await
+    };
+    let restored = work.await;
+    volume.set_activity(None);
+    restored.map_err(|error| error.text())
+}
+
+/// Restores a backup into a new image of the pool, and checks its hash.
+pub(super) async fn fill(
+    volume: &Arc<Volume>,
+    repository: &Repository,
+    backup: &Backup,
+    image: pool::Image,
+    activity: &'static str,
+) -> Result<(), Failed> {
+    let (size, name) = (backup.size, short(&backup.id).to_owned());
+    if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
+        return Err(format!("backup {name} is not of a volume: its image has {size}").into());
+    }
+    let (own, backup) = (Arc::clone(volume), backup.clone());
+    let filled = repository.call(move |repository| {
+        let write = |file: &File| {
+            let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+            repository.restore(&backup, Path::new(&path), &progress(&own, activity))
+        };
+        match own.context.pool.create_filled(image, size, write) {
+            Ok(restored) => restored.map(Ok),
+            Err(error) => Ok(Err(error)),
+        }
+    });
+    filled
+        .await?
+        .map_err(|error| format!("cannot restore backup {name} ({size}) on this node: {error}").into())
+}
+
+/// An id as restic shows it.
+pub(super) fn short(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}

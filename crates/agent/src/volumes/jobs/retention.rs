@@ -1,0 +1,140 @@
+//! Which backups, snapshots and results are kept. Pure.
+//!
+//! Lists are in the order in which their entries were made. Times do not decide that, because clocks jump.
+
+use std::collections::BTreeMap;
+use types::{
+    Timestamp, limits,
+    manifest::BackupPolicy,
+    volume::{Backup, Snapshot, Task, TaskResult},
+};
+
+/// The backups of a repository, with the order and the proofs that are known of them.
+pub(super) fn reconcile(known: &[Backup], listed: Vec<Backup>) -> Vec<Backup> {
+    let same = |one: &Backup, other: &Backup| one.id == other.id && one.repository == other.repository;
+    let is_listed = |backup: &&Backup| listed.iter().any(|other| same(backup, other));
+    let mut all: Vec<Backup> = known.iter().filter(is_listed).cloned().collect();
+    for found in listed.into_iter().filter(|backup| !known.iter().any(|other| same(backup, other))) {
+        let after = all.iter().rposition(|other| other.at <= found.at);
+        all.insert(after.map_or(0, |index| index + 1), found);
+    }
+    all
+}
+
+/// The ids of backups to forget. Kept are the newest, the newest proven one, and those that `wanted` ids begin with.
+pub(super) fn expired_backups(
+    all: &[Backup],
+    policy: Option<&BackupPolicy>,
+    wanted: &[String],
+) -> Vec<String> {
+    let keep = policy.map_or(limits::VOLUME_BACKUPS, |policy| policy.keep).max(1) as usize;
+    let has_command = policy.is_some_and(|policy| !policy.verify.is_empty());
+    let proven = all.iter().rposition(|backup| backup.proof.is_some());
+    // A proof without the app's command does not replace one with it.
+    let opened =
+        all.iter().rposition(|backup| has_command && backup.proof.is_some_and(|proof| proof.with_command));
+    let is_kept = |index, backup: &Backup| {
+        [proven, opened].contains(&Some(index)) || wanted.iter().any(|id| backup.id.starts_with(id))
+    };
+    let old = all.iter().enumerate().take(all.len().saturating_sub(keep));
+    old.filter(|(index, backup)| !is_kept(*index, backup)).map(|(_, backup)| backup.id.clone()).collect()
+}
+
+/// The numbers of snapshots from before hand-overs that are too many or too old.
+pub(super) fn expired_snapshots(all: &[Snapshot], now: Timestamp) -> Vec<u32> {
+    let newest_first = all.iter().rev().filter(|snapshot| snapshot.before_release.is_some()).enumerate();
+    let is_expired = |(newer, snapshot): &(usize, &Snapshot)| {
+        *newer >= limits::HANDOVER_SNAPSHOTS || now.since(snapshot.at) > limits::HANDOVER_SNAPSHOT_AGE
+    };
+    newest_first.filter(is_expired).map(|(_, snapshot)| snapshot.number).collect()
+}
+
+/// Drops the oldest results beyond the limit. A task that is still planned keeps its result, or it would run again.
+pub(super) fn trim_results(results: &mut BTreeMap<u64, TaskResult>, planned: &BTreeMap<u64, Task>) {
+    let mut excess = results.len().saturating_sub(limits::VOLUME_TASKS);
+    results.retain(|number, _| {
+        let is_dropped = excess > 0 && !planned.contains_key(number);
+        excess -= usize::from(is_dropped);
+        !is_dropped
+    });
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use types::{ByteSize, DurationMs, volume::Proof};
+
+    pub(crate) fn backup(number: u64) -> Backup {
+        Backup {
+            id: format!("{number}-id"),
+            repository: "/r".into(),
+            at: Timestamp::from_ms(number),
+            size: ByteSize::from_mib(16),
+            added: ByteSize::from_mib(1),
+            took: DurationMs::default(),
+            content: format!("sha256:{}", "a".repeat(64)).parse().expect("a digest"),
+            proof: None,
+        }
+    }
+
+    pub(crate) fn proof(with_command: bool) -> Proof {
+        Proof { at: Timestamp::ZERO, restored_in: DurationMs::default(), with_command }
+    }
+
+    fn policy(keep: u32, verify: &[&str]) -> BackupPolicy {
+        let verify = verify.iter().map(|word| (*word).to_owned()).collect();
+        BackupPolicy { every: DurationMs::from_secs(1), keep, verify_every: None, verify, rate: None }
+    }
+
+    #[test]
+    fn the_newest_the_proven_and_the_wanted_are_kept() {
+        let mut all: Vec<Backup> = (1..=6).map(backup).collect();
+        assert_eq!(expired_backups(&all, Some(&policy(4, &[])), &[]), ["1-id", "2-id"]);
+        assert_eq!(expired_backups(&all, None, &[]), [""; 0]);
+        (all[0].proof, all[2].proof) = (Some(proof(true)), Some(proof(false)));
+        assert_eq!(expired_backups(&all, Some(&policy(2, &[])), &[]), ["1-id", "2-id", "4-id"]);
+        assert_eq!(expired_backups(&all, Some(&policy(2, &["check"])), &[]), ["2-id", "4-id"]);
+        assert_eq!(expired_backups(&all, Some(&policy(0, &["check"])), &["4-".into()]), ["2-id", "5-id"]);
+    }
+
+    #[test]
+    fn a_backup_with_a_time_in_the_future_does_not_displace_later_ones() {
+        let known = [backup(9), backup(1)];
+        let all = reconcile(&known, vec![backup(1), backup(9)]);
+        assert_eq!(expired_backups(&all, Some(&policy(1, &[])), &[]), ["9-id"]);
+    }
+
+    #[test]
+    fn the_repository_says_what_exists_and_the_record_what_was_proven() {
+        let proven = |number| Backup { proof: Some(proof(true)), ..backup(number) };
+        let all = reconcile(&[proven(1), proven(3)], (2..=4).map(backup).collect());
+        assert_eq!(all, [backup(2), proven(3), backup(4)]);
+        let copy = Backup { repository: "/other".into(), ..backup(1) };
+        assert_eq!(reconcile(&[proven(1)], vec![copy.clone()]), [copy]);
+    }
+
+    #[test]
+    fn only_snapshots_of_handovers_expire() {
+        let snapshot = |number: u32| Snapshot {
+            number,
+            at: Timestamp::from_ms(number.into()),
+            before_release: number.is_multiple_of(2).then_some(number),
+            size: ByteSize::from_mib(16),
+            pause: DurationMs::default(),
+        };
+        let all: Vec<Snapshot> = (1..=7).map(snapshot).collect();
+        assert_eq!(expired_snapshots(&all, Timestamp::ZERO), [2]);
+        assert_eq!(
+            expired_snapshots(&all, Timestamp::from_ms(5).plus(limits::HANDOVER_SNAPSHOT_AGE)),
+            [4, 2]
+        );
+    }
+
+    #[test]
+    fn the_result_of_a_slow_task_is_not_displaced_by_later_ones() {
+        let mut results = (1..=18).map(|number| (number, TaskResult::Snapshot(1))).collect();
+        trim_results(&mut results, &[(1, Task::Backup)].into());
+        assert_eq!(results.keys().copied().take(2).collect::<Vec<_>>(), [1, 4]);
+        assert_eq!(results.len(), limits::VOLUME_TASKS);
+    }
+}

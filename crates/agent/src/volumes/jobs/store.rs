@@ -1,0 +1,95 @@
+//! The backup store of a volume: fetched from the control plane, and kept encrypted for when no server answers.
+
+use super::{Failed, blocking};
+use crate::volumes::Volume;
+use parking_lot::Mutex;
+use rt::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
+use std::{path::PathBuf, sync::Arc};
+use types::{limits, volume::BackupStore};
+
+/// The key of a node's copies. Locked while one of them is used.
+pub(super) type Key = Mutex<Option<SealingKey>>;
+
+/// The current store, or the last one if no server answers.
+pub(super) async fn get(volume: &Arc<Volume>) -> Result<BackupStore, Failed> {
+    let request = volume.context.link.backup_store(volume.id);
+    let answer = match tokio::time::timeout(limits::AGENT_LOGIN.into(), request).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {}", limits::AGENT_LOGIN)),
+    };
+    let own = Arc::clone(volume);
+    let store = blocking(move || match answer {
+        Ok(store) => {
+            if let Err(error) = write(&own, store.as_ref()) {
+                tracing::warn!(volume = %own.id, %error, "cannot keep a copy of the backup store; backups need a server");
+            }
+            Ok(store)
+        }
+        Err(why) => match read(&own) {
+            Ok(Some(copy)) => Ok(Some(copy)),
+            Ok(None) => Err(format!("cannot fetch the backup store, and this node has no copy of it: {why}")),
+            Err(error) => Err(format!("cannot fetch the backup store ({why}), nor read its copy: {error}")),
+        },
+    });
+    store
+        .await?
+        .ok_or_else(|| "the org has no backup store; set one with `holdfast volumes store set`".into())
+}
+
+/// Removes the credentials of a store from an error: some S3 servers repeat them in their answers.
+pub(super) fn redact(text: &str, store: &BackupStore) -> String {
+    let is_secret = |name: &str| name.contains("KEY") || name.contains("TOKEN");
+    let secrets = store.variables.iter().filter(|(name, value)| is_secret(name) && value.len() >= 8);
+    secrets.fold(text.to_owned(), |text, (name, value)| text.replace(value, name))
+}
+
+/// Replaces or removes the copy. Blocks on the disk.
+pub(super) fn write(volume: &Volume, store: Option<&BackupStore>) -> Result<(), DiskError> {
+    let disk = volume.context.disk.as_ref();
+    let Some(store) = store else { return if_exists(disk.remove(&path(volume))).map(drop) };
+    if read(volume).is_ok_and(|copy| copy.as_ref() == Some(store)) {
+        return Ok(());
+    }
+    let plain = serde_json::to_vec(store).expect("it is plain data");
+    let sealed = with_key(volume, |key| key.seal(&context(volume), &plain, &OsRandom))?;
+    replace_file(disk, &path(volume), &sealed)
+}
+
+/// The copy; `None` also if it cannot be decrypted.
+fn read(volume: &Volume) -> Result<Option<BackupStore>, DiskError> {
+    let Some(sealed) = if_exists(volume.context.disk.read(&path(volume)))? else { return Ok(None) };
+    let plain = with_key(volume, |key| key.unseal(&context(volume), &sealed))?;
+    Ok(plain.and_then(|plain| serde_json::from_slice(&plain).ok()))
+}
+
+fn with_key<T>(volume: &Volume, work: impl FnOnce(&SealingKey) -> T) -> Result<T, DiskError> {
+    let (disk, dir) = (volume.context.disk.as_ref(), &volume.context.paths.stores);
+    let mut key = volume.context.jobs.key.lock();
+    match &mut *key {
+        Some(key) => Ok(work(key)),
+        none => Ok(work(none.insert(SealingKey::load_or_create(disk, &dir.join("key"), &OsRandom)?))),
+    }
+}
+
+fn path(volume: &Volume) -> PathBuf {
+    volume.context.paths.stores.join(volume.id.to_string())
+}
+
+/// A copy is bound to its node and volume.
+fn context(volume: &Volume) -> Vec<u8> {
+    format!("holdfast backup store 1\0{}\0{}", volume.context.node, volume.id).into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_removed_from_errors() {
+        let variables = [("AWS_ACCESS_KEY_ID", "AKIA12345678"), ("AWS_ENDPOINT", "https://s3.example")];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let store = BackupStore { url: "s3://b".into(), password: "p".into(), variables };
+        let text = redact("https://s3.example: unknown key AKIA12345678", &store);
+        assert_eq!(text, "https://s3.example: unknown key AWS_ACCESS_KEY_ID");
+    }
+}

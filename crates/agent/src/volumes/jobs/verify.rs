@@ -1,0 +1,208 @@
+//! Verification: the newest backup is restored aside, and its hash, its file system and the app's command are checked.
+//!
+//! A backup that is found bad loses its proof. A store that cannot be reached, or a node without room, says nothing about
+//! the backup.
+
+use super::{
+    Failed, background,
+    backup::{self, Repository},
+    finish, millis,
+    restore::{fill, short},
+};
+use crate::{
+    runtime::one_off::{OneOff, OneOffError},
+    volumes::{Record, RecordError, Volume, Writer},
+};
+use rt::{Clock, SystemClock};
+use std::{path::PathBuf, sync::Arc, time::Instant};
+use tokio_util::sync::CancellationToken;
+use types::{
+    InstanceId, Timestamp, limits,
+    plan::InstanceSpec,
+    volume::{Backup, Proof, TaskResult},
+};
+
+const NO_BACKUP: &str = "the volume has no backup; make one with `holdfast volumes backup NAME`";
+
+/// How far a verification got.
+#[derive(Default)]
+struct Findings {
+    /// The backup that was chosen.
+    backup: Option<String>,
+    /// It has this even if the app's command could not run.
+    proof: Option<Proof>,
+    /// The damage that it met has also hit the newest of the earlier proven backups.
+    are_proofs_void: bool,
+}
+
+/// Verifies the newest backup and records how that ended, unless it was cancelled.
+pub(super) async fn run(
+    volume: &Arc<Volume>,
+    task: Option<u64>,
+    cancel: &CancellationToken,
+) -> Result<(), RecordError> {
+    if volume.record().report.backups.is_empty() {
+        return finish(volume, task.map(|task| (task, TaskResult::Failed(NO_BACKUP.into()))), |_| ()).await;
+    }
+    volume.set_activity(Some("verifying".into()));
+    let (started, mut findings) = (SystemClock.now(), Findings::default());
+    let failed = verify(volume, &mut findings, cancel).await.err();
+    let own = Arc::clone(volume);
+    if let Err(error) = background(move || Ok(own.context.pool.delete(pool::Image::Aside(own.id))?)).await {
+        tracing::warn!(volume = %volume.id, %error, "the copy of a verification stays until the next one");
+    }
+    if cancel.is_cancelled() {
+        return Ok(());
+    }
+    volume.context.jobs.verifications.add(failed.as_ref());
+    let id = findings.backup.clone().unwrap_or_default();
+    let result = match &failed {
+        None => {
+            tracing::info!(volume = %volume.id, id, "backup verified");
+            TaskResult::Backup(id)
+        }
+        Some(error) => {
+            tracing::warn!(volume = %volume.id, id, %error, "verification failed");
+            TaskResult::Failed(error.text())
+        }
+    };
+    let record = move |record: &mut Record| conclude(record, started, findings, failed.as_ref());
+    finish(volume, task.map(|task| (task, result)), record).await
+}
+
+/// Records what a verification has found.
+fn conclude(record: &mut Record, started: Timestamp, findings: Findings, failed: Option<&Failed>) {
+    let (report, schedule, upkeep) =
+        (&mut record.report, &mut record.jobs.schedule, &mut record.jobs.repository);
+    report.verify_failure = failed.map(Failed::report);
+    // A repository that cannot be opened for damage has no good backup.
+    let is_concerned = |backup: &&mut Backup| {
+        findings.are_proofs_void || findings.backup.as_ref().is_none_or(|id| *id == backup.id)
+    };
+    for backup in report.backups.iter_mut().filter(is_concerned) {
+        backup.proof = match failed {
+            None => findings.proof,
+            Some(Failed::Other(_)) => {
+                backup.proof.filter(|proof| proof.with_command).or(findings.proof).or(backup.proof)
+            }
+            Some(Failed::Repository(_) | Failed::Content(_)) => None,
+        };
+    }
+    match failed {
+        Some(Failed::Other(_)) => return schedule.verify.fail(SystemClock.now()),
+        Some(Failed::Repository(_)) => {
+            // A good backup is needed now. But a store that damages each one must not be written to without a pause.
+            if !upkeep.was_damaged {
+                schedule.backup.completed = None;
+            }
+            (upkeep.needs_repair, upkeep.was_damaged) = (true, true);
+        }
+        Some(Failed::Content(_)) => {}
+        None => upkeep.was_damaged = false,
+    }
+    schedule.verify.complete(started);
+    schedule.verified = report.backups.last().map(|newest| newest.id.clone());
+}
+
+async fn verify(
+    volume: &Arc<Volume>,
+    findings: &mut Findings,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    let repository = Repository::open(volume, None, restic::Repository::open, cancel).await?;
+    let listed = repository.call(restic::Repository::list).await?;
+    let newest = volume.update(|record| {
+        let expected = record.report.backups.last().cloned();
+        backup::reconcile(record, listed);
+        let all = &record.report.backups;
+        match expected.filter(|expected| all.iter().all(|backup| backup.id != expected.id)) {
+            Some(gone) => Err(gone.id),
+            None => all.last().cloned().ok_or_else(String::new),
+        }
+    });
+    let backup = newest.await?.map_err(|gone| {
+        let error = Failed::Repository(format!("backup {} is gone from the repository", short(&gone)));
+        findings.backup = Some(gone);
+        error
+    })?;
+    findings.backup = Some(backup.id.clone());
+    let (aside, began) = (pool::Image::Aside(volume.id), Instant::now());
+    let filled = fill(volume, &repository, &backup, aside, "verifying").await;
+    if let Err(Failed::Repository(_)) = filled {
+        // Backups share most of their data.
+        let record = volume.record();
+        let is_proven = |other: &&Backup| other.proof.is_some() && other.id != backup.id;
+        if let Some(proven) = record.report.backups.iter().rfind(is_proven) {
+            let filled = fill(volume, &repository, proven, aside, "verifying an earlier backup").await;
+            findings.are_proofs_void = matches!(filled, Err(Failed::Repository(_)));
+        }
+    }
+    filled?;
+    let restored_in = millis(began.elapsed());
+    let proof = |with_command| Some(Proof { at: SystemClock.now(), restored_in, with_command });
+
+    let name = short(&backup.id);
+    let unusable = |error| match error {
+        pool::Error::Damaged(_) => Failed::Content(format!("backup {name} is bad: {error}")),
+        error => error.into(),
+    };
+    volume.set_activity(Some("verifying, checking the file system".into()));
+    let own = Arc::clone(volume);
+    background(move || Ok(own.context.pool.check(aside))).await?.map_err(unusable)?;
+    findings.proof = proof(false);
+
+    let command =
+        volume.plan.borrow().backup.as_ref().map(|policy| policy.verify.clone()).unwrap_or_default();
+    if command.is_empty() {
+        return Ok(());
+    }
+    volume.set_activity(Some("verifying, running the app's command".into()));
+    let own = Arc::clone(volume);
+    let data = background(move || Ok(own.context.pool.mount(aside))).await?.map_err(unusable)?;
+    run_command(volume, command, data, cancel).await.map_err(|error| match error {
+        OneOffError::Failed(why) => Failed::Content(format!("backup {name} is bad: {why}")),
+        OneOffError::NotRun(why) => {
+            format!("backup {name} was restored, but `backup.verify` could not run: {why}").into()
+        }
+    })?;
+    findings.proof = proof(true);
+    Ok(())
+}
+
+/// Runs the app's command as the last writer ran, with the copy in the place of the volume.
+async fn run_command(
+    volume: &Volume,
+    command: Vec<String>,
+    data: PathBuf,
+    cancel: &CancellationToken,
+) -> Result<(), OneOffError> {
+    let not_run = |why: &dyn std::fmt::Display| OneOffError::NotRun(why.to_string());
+    let Some(Writer { id, mut spec }) = volume.record().writer.clone() else {
+        return Err(not_run(&"no instance has had the volume yet, so its image is not known"));
+    };
+    let context = &volume.context;
+    let prepare = async {
+        let image = context.images.ensure_as(&spec.image, context.secrets.login(id, &spec)).await;
+        (image, context.secrets.ensure(id, &spec).await)
+    };
+    let (image, secrets) = cancel.run_until_cancelled(prepare).await.ok_or_else(|| not_run(&"cancelled"))?;
+    // Secrets are kept only for instances in the plan. The command may not need them.
+    let (secrets, missing) =
+        secrets.map_or_else(|error| (None, Some(error.detail)), |secrets| (secrets, None));
+    spec.volumes.retain(|mount| mount.volume == volume.id);
+    let one_off = OneOff {
+        id: InstanceId::from_u128(volume.id.as_u128()),
+        name: "the command `backup.verify`",
+        spec: InstanceSpec { command, args: Vec::new(), ..spec },
+        image: image.map_err(|error| not_run(&error))?,
+        secrets,
+        data,
+        limit: limits::VERIFY_COMMAND,
+    };
+    match (context.containers.run_one_off(one_off, cancel).await, missing) {
+        (Err(OneOffError::Failed(why)), Some(missing)) => {
+            Err(not_run(&format!("{missing}; without them {why}")))
+        }
+        (ended, _) => ended,
+    }
+}

@@ -1,0 +1,233 @@
+//! Brings the record of a volume and its storage to the plan. Everything here blocks, and can be repeated after a
+//! crash at any point.
+//!
+//! ```text
+//!   Creating ◀──▶ Failed          (fenced: a mark beside the condition, never removed)
+//!       │           │
+//!       └─▶ Ready ◀─┘ ──▶ Damaged
+//!             └──────────────┴──▶ Deleted
+//! ```
+//! Invariants, checked in `power_loss_tests.rs`:
+//!
+//! - The storage changes first, then the record. So what is reported has happened.
+//! - A volume is created only if the plan has an origin and the record never was ready. A missing one is damaged.
+//! - Only a plan that says *deleted* removes anything.
+
+use super::{
+    error_text,
+    record::{RecordError, RecordStore},
+};
+use types::{
+    ByteSize, Timestamp, VolumeId,
+    volume::{Condition, DesiredVolume, Origin, VolumePlan},
+};
+
+/// The damage of a volume that is not there. Unlike other damage it ends if the volume is back, such as with its disk.
+pub(super) const MISSING: &str = "it is missing from the pool of its node";
+
+/// What the life of a volume needs of the pool. Each change is atomic, and durable when it returns.
+pub(super) trait Storage {
+    /// The size of a volume; `None` if it does not exist.
+    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, pool::Error>;
+    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), pool::Error>;
+    fn create_from_snapshot(&self, id: VolumeId, source: VolumeId, number: u32) -> Result<(), pool::Error>;
+    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), pool::Error>;
+    fn unmount(&self, id: VolumeId) -> Result<(), pool::Error>;
+    fn delete(&self, id: VolumeId) -> Result<(), pool::Error>;
+}
+
+impl Storage for pool::Pool {
+    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, pool::Error> {
+        match self.usage(id) {
+            Err(pool::Error::NotFound(_)) if !self.volumes()?.contains(&id) => Ok(None),
+            usage => Ok(Some(usage?.size)),
+        }
+    }
+
+    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), pool::Error> {
+        Self::create(self, id, size)
+    }
+
+    fn create_from_snapshot(&self, id: VolumeId, source: VolumeId, number: u32) -> Result<(), pool::Error> {
+        Self::create_from_snapshot(self, id, source, number)
+    }
+
+    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), pool::Error> {
+        Self::grow(self, id, size)
+    }
+
+    fn unmount(&self, id: VolumeId) -> Result<(), pool::Error> {
+        Self::unmount(self, id)
+    }
+
+    fn delete(&self, id: VolumeId) -> Result<(), pool::Error> {
+        Self::delete(self, id)
+    }
+}
+
+/// A step failed, and is to be repeated later.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StepError {
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    #[error(transparent)]
+    Pool(#[from] pool::Error),
+    #[error("{0}")]
+    Restore(String),
+}
+
+/// Whether something may write to a volume now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Load {
+    InUse,
+    Idle,
+}
+
+/// What is left to the caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    Nothing,
+    /// Restore the backup that is its origin, and advance again.
+    Restore,
+}
+
+/// One volume, and its plan.
+pub(super) struct Lifecycle<'a> {
+    pub(super) id: VolumeId,
+    pub(super) plan: &'a VolumePlan,
+    pub(super) storage: &'a dyn Storage,
+    pub(super) record: &'a RecordStore,
+    pub(super) now: Timestamp,
+}
+
+impl Lifecycle<'_> {
+    /// Does what can be done now.
+    pub(super) fn advance(&self, load: Load) -> Result<Next, StepError> {
+        if self.condition() == Condition::Deleted {
+            return Ok(Next::Nothing);
+        }
+        match self.plan.desired {
+            DesiredVolume::Deleted if load == Load::InUse => return Ok(Next::Nothing),
+            DesiredVolume::Deleted => return self.delete(),
+            DesiredVolume::Fenced => self.record.update(|record| record.is_fenced = true)?,
+            DesiredVolume::Active => {}
+        }
+        let next = match self.condition() {
+            Condition::Creating | Condition::Failed(_) => {
+                self.create().or_else(|error| self.failed(error))?
+            }
+            Condition::Damaged(why) if why != MISSING => Next::Nothing,
+            _ => self.inspect()?,
+        };
+        self.grow(load)?;
+        Ok(next)
+    }
+
+    /// Reports why it could not be created, and returns that error.
+    pub(super) fn failed(&self, error: StepError) -> Result<Next, StepError> {
+        self.record.update(|record| {
+            if matches!(record.report.condition, Condition::Creating | Condition::Failed(_)) {
+                record.report.condition = Condition::Failed(error_text(&error));
+            }
+        })?;
+        Err(error)
+    }
+
+    /// Reports damage of a volume that exists.
+    pub(super) fn damaged(&self, why: &str) -> Result<(), RecordError> {
+        self.record.update(|record| {
+            if record.report.condition != Condition::Deleted {
+                record.report.condition = Condition::Damaged(error_text(&why));
+            }
+        })
+    }
+
+    fn condition(&self) -> Condition {
+        self.record.get().report.condition.clone()
+    }
+
+    fn create(&self) -> Result<Next, StepError> {
+        // It exists if the agent ended before it could store that.
+        match self.storage.size(self.id) {
+            Ok(None) => {}
+            Ok(Some(_)) | Err(pool::Error::Damaged(_)) => return self.inspect(),
+            Err(error) => return Err(error.into()),
+        }
+        match &self.plan.origin {
+            _ if self.record.get().is_fenced => return Ok(Next::Nothing),
+            None => {}
+            Some(Origin::Empty) => self.storage.create(self.id, self.plan.size)?,
+            Some(Origin::Snapshot { volume, number }) => {
+                self.storage.create_from_snapshot(self.id, *volume, *number)?;
+            }
+            Some(Origin::Backup { .. }) => return Ok(Next::Restore),
+        }
+        self.inspect()
+    }
+
+    /// Compares the record with a volume that should exist.
+    fn inspect(&self) -> Result<Next, StepError> {
+        match self.storage.size(self.id) {
+            Ok(None) => self.damaged(MISSING)?,
+            // It may be written while it is read here. Mounts and the kernel find damage.
+            Ok(Some(_)) | Err(pool::Error::Damaged(_)) if self.condition() == Condition::Ready => {}
+            Err(pool::Error::Damaged(why)) => self.damaged(&why)?,
+            Err(error) => return Err(error.into()),
+            Ok(Some(size)) => self.record.update(|record| {
+                (record.report.condition, record.report.size) = (Condition::Ready, size);
+                if self.plan.origin != Some(Origin::Empty) {
+                    record.jobs.mark_used(self.now);
+                }
+            })?,
+        }
+        Ok(Next::Nothing)
+    }
+
+    /// Grows it to the planned size, or reports why not.
+    pub(super) fn grow(&self, load: Load) -> Result<(), StepError> {
+        let (id, size, record) = (self.id, self.plan.size, self.record.get());
+        let waits = waits_to_grow(size);
+        let is_waiting = load == Load::InUse && record.report.grow_error.as_ref() == Some(&waits);
+        let is_writable = record.report.condition == Condition::Ready && !record.is_fenced;
+        if record.report.size >= size || is_waiting || !is_writable {
+            return Ok(());
+        }
+        let grown = match self.storage.grow(id, size) {
+            Err(pool::Error::NeedsUnmount) if load == Load::Idle => {
+                self.storage.unmount(id).and_then(|()| self.storage.grow(id, size))
+            }
+            grown => grown,
+        };
+        match grown {
+            Ok(()) | Err(pool::Error::Shrink { .. }) => {
+                self.record.update(|record| (record.report.size, record.report.grow_error) = (size, None))?;
+            }
+            Err(pool::Error::NeedsUnmount) => {
+                self.record.update(|record| record.report.grow_error = Some(waits))?
+            }
+            Err(pool::Error::Damaged(why)) if load == Load::Idle => self.damaged(&why)?,
+            Err(error) => {
+                self.record.update(|record| record.report.grow_error = Some(error_text(&error)))?;
+                return Err(error.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn delete(&self) -> Result<Next, StepError> {
+        self.storage.delete(self.id)?;
+        self.record.update(|record| {
+            (record.report.condition, record.report.grow_error) = (Condition::Deleted, None);
+            record.report.snapshots.clear();
+            record.writer = None;
+        })?;
+        Ok(Next::Nothing)
+    }
+}
+
+/// Why a volume is smaller than planned until it is idle.
+pub(super) fn waits_to_grow(size: ByteSize) -> String {
+    format!(
+        "this node cannot grow a volume that is in use; it grows to {size} at the next deploy or `holdfast restart`"
+    )
+}

@@ -1,0 +1,144 @@
+//! What the agent must remember of a volume. Invariants:
+//!
+//! - A record is durable before anybody can read it, so a sequence number is never reported with two contents.
+//! - A change that could not be stored is not reported.
+//! - Sequence numbers are at least the time in milliseconds, so that servers also accept those after a lost record.
+
+use super::{growth::Samples, jobs};
+use parking_lot::Mutex;
+use rt::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
+use serde::{Deserialize, Serialize};
+use std::{path::Path, sync::Arc};
+use types::{InstanceId, VolumeId, plan::InstanceSpec, volume::VolumeReport};
+
+/// The version of the stored form.
+const VERSION: u32 = 1;
+
+/// The durable state of one volume.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// What servers are told.
+    pub(crate) report: VolumeReport,
+    /// It was replaced by a restore. No plan takes that back.
+    pub(crate) is_fenced: bool,
+    /// The instance that has it, or had it last.
+    pub(crate) writer: Option<Writer>,
+    /// Its usage at earlier times.
+    pub(crate) samples: Samples,
+    /// The state of snapshots, backups and verifications.
+    pub(crate) jobs: jobs::State,
+}
+
+/// An instance that got a volume.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Writer {
+    pub(crate) id: InstanceId,
+    pub(crate) spec: InstanceSpec,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored<R> {
+    version: u32,
+    record: R,
+}
+
+/// The record of a volume cannot be read or stored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecordError {
+    /// The disk or the content is damaged, or the disk is full.
+    #[error("the record of the volume: {0}")]
+    Slot(#[from] SlotError),
+    /// A newer version has written it.
+    #[error(
+        "the record of the volume has version {0}, which is newer than this program; use the newer program"
+    )]
+    Newer(u32),
+    /// It is not a record.
+    #[error("the record of the volume is invalid: {0}")]
+    Malformed(#[from] serde_json::Error),
+}
+
+/// The record of one volume on disk.
+#[derive(Debug)]
+pub(crate) struct RecordStore {
+    /// Locked for a whole update.
+    slot: Mutex<Slot>,
+    /// Never locked while the disk is used.
+    current: Mutex<Arc<Record>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl RecordStore {
+    /// Reads the record of a volume; an empty one if there is none. Blocks on the disk.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        clock: Arc<dyn Clock>,
+        dir: &Path,
+        id: VolumeId,
+    ) -> Result<Self, RecordError> {
+        let mut slot = Slot::open(Arc::clone(&disk), dir, &id.to_string())?;
+        // The previous agent may have been killed before its last record was durable.
+        disk.sync_dir(dir).map_err(SlotError::from)?;
+        let loaded = match slot.load() {
+            Err(error @ SlotError::Damaged { .. }) => {
+                tracing::error!(volume = %id, %error, "its record is rebuilt from the plan and the pool");
+                None
+            }
+            loaded => loaded?,
+        };
+        let mut record = Record::default();
+        if let Some(loaded) = loaded {
+            let stored: Stored<serde_json::Value> = serde_json::from_slice(&loaded.bytes)?;
+            if stored.version > VERSION {
+                return Err(RecordError::Newer(stored.version));
+            }
+            record = serde_json::from_value(stored.record)?;
+            if loaded.fallback.is_some() {
+                record.report.sequence = next_sequence(record.report.sequence + 1, &*clock);
+                store(&mut slot, &record)?;
+            }
+        }
+        Ok(Self { slot: Mutex::new(slot), current: Mutex::new(Arc::new(record)), clock })
+    }
+
+    /// The stored record. Does not block.
+    pub(crate) fn get(&self) -> Arc<Record> {
+        Arc::clone(&self.current.lock())
+    }
+
+    /// Changes and stores the record, and raises the sequence number if the report has changed. Blocks on the disk.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Record) -> T) -> Result<T, RecordError> {
+        let mut slot = self.slot.lock();
+        let before = self.get();
+        let mut record = Record::clone(&before);
+        let result = change(&mut record);
+        if record == *before {
+            return Ok(result);
+        }
+        if record.report != before.report {
+            record.report.sequence = next_sequence(before.report.sequence, &*self.clock);
+        }
+        store(&mut slot, &record)?;
+        *self.current.lock() = Arc::new(record);
+        Ok(result)
+    }
+
+    /// Removes the files of a record that nobody needs any more. Blocks on the disk.
+    pub(crate) fn remove(&self, disk: &dyn Disk) -> Result<(), DiskError> {
+        let slot = self.slot.lock();
+        for path in [&slot.path().with_extension("previous"), slot.path()] {
+            if_exists(disk.remove(path))?;
+            disk.sync_dir(path.parent().expect("a record is in a directory"))?;
+        }
+        Ok(())
+    }
+}
+
+fn next_sequence(last: u64, clock: &dyn Clock) -> u64 {
+    (last + 1).max(clock.now().as_ms())
+}
+
+fn store(slot: &mut Slot, record: &Record) -> Result<(), RecordError> {
+    Ok(slot.store(&serde_json::to_vec(&Stored { version: VERSION, record })?)?)
+}

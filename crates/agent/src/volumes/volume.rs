@@ -1,0 +1,376 @@
+//! One volume, as the tasks of the agent share it.
+
+use super::{
+    jobs,
+    lifecycle::{Lifecycle, Load},
+    record::{Record, RecordError, RecordStore},
+};
+use crate::{
+    config::AgentPaths,
+    control_link::ControlLink,
+    image::ImageStore,
+    runtime::container::{Containers, StartError},
+    secrets::Secrets,
+};
+use parking_lot::Mutex;
+use rt::{Clock, Disk, SystemClock};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Instant,
+};
+use tokio::sync::{Notify, watch};
+use types::{
+    InstanceId, NodeId, VolumeId,
+    plan::{Desired, NodePlan, Reason},
+    volume::{Condition, DesiredVolume, Origin, VolumePlan},
+};
+
+/// What all volumes of an agent use.
+pub(crate) struct Context {
+    pub(crate) pool: pool::Pool,
+    pub(crate) node: NodeId,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) paths: AgentPaths,
+    pub(crate) link: Arc<dyn ControlLink>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) images: ImageStore,
+    pub(crate) secrets: Arc<Secrets>,
+    /// The stored plan of the node.
+    pub(crate) plans: watch::Sender<Option<Arc<NodePlan>>>,
+    /// Notified when a report may have to be sent.
+    pub(crate) reports: Notify,
+    pub(crate) jobs: jobs::Node,
+}
+
+/// A volume that is or was in the plan.
+pub(crate) struct Volume {
+    pub(crate) id: VolumeId,
+    pub(crate) context: Arc<Context>,
+    /// Its part of the last plan that had it.
+    pub(crate) plan: watch::Sender<VolumePlan>,
+    pub(crate) jobs: jobs::Shared,
+    pub(super) record: RecordStore,
+    pub(super) activity: Mutex<Option<String>>,
+    /// Also marked as changed when the plan or the record has changed.
+    pub(super) state: watch::Sender<State>,
+    /// Locked while it is mounted, unmounted, created, grown or deleted.
+    operation: Mutex<()>,
+}
+
+/// What is known of a volume in memory only.
+#[derive(Debug, Default)]
+pub(super) struct State {
+    /// It is not in the plan any more, and is left alone.
+    pub(super) is_unplanned: bool,
+    /// The number of its [`Claim`]s, exclusive or not. It is not unmounted while there are any.
+    claims: usize,
+    /// The one that may write.
+    pub(super) holder: Option<Holder>,
+    /// Damage that was noticed. It has effect also while the record cannot be stored.
+    pub(super) damage: Option<String>,
+    /// Why the pool cannot be written now.
+    pub(super) pool_fault: Option<String>,
+    /// When an instance got its stop signal to make way for another, until another is ready.
+    pub(super) handed_over: Option<Instant>,
+}
+
+/// Who has the exclusive claim of a volume.
+#[derive(Clone, Debug)]
+pub(super) enum Holder {
+    /// Files are copied into or out of it.
+    Copy,
+    /// An instance that has not become ready yet.
+    Starting,
+    /// An instance that has become ready.
+    Ready,
+}
+
+/// A claim of a volume: it stays mounted until this is dropped. While the claim is exclusive, nobody else starts to
+/// write.
+pub(crate) struct Claim {
+    pub(super) volume: Arc<Volume>,
+    is_exclusive: bool,
+}
+
+impl Volume {
+    pub(super) fn new(id: VolumeId, context: Arc<Context>, plan: VolumePlan, record: RecordStore) -> Self {
+        Self {
+            id,
+            context,
+            plan: watch::Sender::new(plan),
+            jobs: jobs::Shared::default(),
+            record,
+            activity: Mutex::default(),
+            state: watch::Sender::default(),
+            operation: Mutex::default(),
+        }
+    }
+
+    /// The id of the cluster.
+    pub(crate) fn cluster(&self) -> String {
+        self.context.plans.borrow().as_ref().map(|plan| plan.cluster.clone()).unwrap_or_default()
+    }
+
+    /// The stored record. Does not block.
+    pub(crate) fn record(&self) -> Arc<Record> {
+        self.record.get()
+    }
+
+    /// Changes the record. It is reported once it is durable. Is completed also if the caller is cancelled.
+    pub(crate) async fn update<T: Send + 'static>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Record) -> T + Send + 'static,
+    ) -> Result<T, RecordError> {
+        self.on_thread(|volume| volume.update_blocking(change)).await
+    }
+
+    /// The same, for threads that may block.
+    pub(crate) fn update_blocking<T>(&self, change: impl FnOnce(&mut Record) -> T) -> Result<T, RecordError> {
+        self.announcing(|| self.record.update(change))
+    }
+
+    /// Whether the instance that runs with it has become ready.
+    pub(crate) fn is_writer_ready(&self) -> bool {
+        matches!(self.state.borrow().holder, Some(Holder::Ready))
+    }
+
+    /// Shows what is done with it, until the next call.
+    pub(crate) fn set_activity(&self, text: Option<String>) {
+        *self.activity.lock() = text;
+    }
+
+    /// Whether a planned volume is still to be made from this snapshot. Then it must be kept.
+    pub(crate) fn is_source(&self, number: u32) -> bool {
+        let origin = Some(Origin::Snapshot { volume: self.id, number });
+        let plan = self.context.plans.borrow();
+        plan.iter().flat_map(|plan| plan.volumes.values()).any(|planned| planned.origin == origin)
+    }
+
+    /// Mounts it for a copy. The error says, for users, why it cannot be had now.
+    pub(crate) async fn claim_for_copy(self: &Arc<Self>) -> Result<Claim, String> {
+        let mut claim = self.claim();
+        if !claim.make_exclusive(Holder::Copy) {
+            return Err(
+                "an instance or another copy has the volume; scale its process to 0 or detach it first"
+                    .into(),
+            );
+        }
+        claim.mount().await.map_err(|error| error.detail)?;
+        let used = self.update(|record| record.jobs.mark_used(SystemClock.now())).await;
+        used.map(|()| claim).map_err(|error| error.to_string())
+    }
+
+    /// A claim that is not exclusive.
+    pub(super) fn claim(self: &Arc<Self>) -> Claim {
+        self.state.send_if_modified(|state| {
+            state.claims += 1;
+            false
+        });
+        Claim { volume: Arc::clone(self), is_exclusive: false }
+    }
+
+    /// Why nothing may start to write to it now, whoever has it.
+    pub(super) fn obstacle(&self) -> Option<StartError> {
+        self.revocation().or_else(|| {
+            let why = match &self.record().report.condition {
+                Condition::Ready => return None,
+                Condition::Failed(why) => format!("cannot be created: {why}"),
+                Condition::Creating => "is being created or restored".to_owned(),
+                Condition::Damaged(_) | Condition::Deleted => return self.revocation(),
+            };
+            Some(self.error(Reason::VolumeUnavailable, &why))
+        })
+    }
+
+    /// Why its writer has to stop. A lost record is no reason.
+    fn revocation(&self) -> Option<StartError> {
+        let (record, desired) = (self.record(), self.plan.borrow().desired);
+        let (damage, pool_fault) = {
+            let state = self.state.borrow();
+            (state.damage.clone(), state.pool_fault.clone())
+        };
+        let why = match (&record.report.condition, &damage) {
+            (condition, _) if desired == DesiredVolume::Deleted || *condition == Condition::Deleted => {
+                "was deleted".to_owned()
+            }
+            _ if desired == DesiredVolume::Fenced || record.is_fenced => {
+                "was replaced by a restore".to_owned()
+            }
+            (Condition::Damaged(why), _) | (_, Some(why)) => {
+                let text =
+                    format!("is damaged and kept as it is; `holdfast volumes restore` replaces it: {why}");
+                return Some(self.error(Reason::VolumeDamaged, &text));
+            }
+            _ => format!("cannot be written: {}", pool_fault?),
+        };
+        Some(self.error(Reason::VolumeUnavailable, &why))
+    }
+
+    /// Waits until its writer has to stop.
+    pub(super) async fn revoked(&self) -> StartError {
+        let mut changes = self.state.subscribe();
+        loop {
+            if let Some(why) = self.revocation() {
+                return why;
+            }
+            changes.changed().await.expect("the sender lives in self");
+        }
+    }
+
+    pub(super) fn error(&self, reason: Reason, text: &str) -> StartError {
+        StartError::new(reason, &format!("volume {} {text}", self.plan.borrow().label))
+    }
+
+    /// Whether the plan names this instance as its writer, and nobody has the exclusive claim.
+    pub(super) fn is_offered_to(&self, id: InstanceId) -> bool {
+        let is_named = self.plan.borrow().writer == Some(id);
+        let state = self.state.borrow();
+        is_named && state.holder.is_none() && !state.is_unplanned
+    }
+
+    /// Whether a process has it on this machine, also one that no task of this agent knows.
+    pub(super) fn has_processes(&self) -> bool {
+        self.context.containers.has_writer(self.id)
+    }
+
+    pub(super) fn load(&self) -> Load {
+        let is_claimed = self.state.borrow().claims > 0;
+        if is_claimed || self.has_processes() { Load::InUse } else { Load::Idle }
+    }
+
+    /// Runs a step of its life, one at a time. Blocks.
+    pub(super) fn operate<T>(&self, step: impl FnOnce(&Lifecycle<'_>) -> T) -> T {
+        let _turn = self.operation.lock();
+        let plan = self.plan.borrow().clone();
+        let (storage, now) = (&self.context.pool, SystemClock.now());
+        self.announcing(|| step(&Lifecycle { id: self.id, plan: &plan, storage, record: &self.record, now }))
+    }
+
+    /// Unmounts it if no instance needs it. One that is between two runs does: mounting takes time. Blocks.
+    pub(super) fn unmount_if_unused(&self) -> Result<(), pool::Error> {
+        let _turn = self.operation.lock();
+        let plan = self.context.plans.borrow().clone();
+        let mut instances = plan.iter().flat_map(|plan| plan.instances.values());
+        let is_wanted = instances.any(|planned| {
+            planned.desired == Desired::Running
+                && planned.spec.volumes.iter().any(|mount| mount.volume == self.id)
+        });
+        let pool = &self.context.pool;
+        if (is_wanted && self.obstacle().is_none()) || !pool.is_mounted(self.id) || self.load() == Load::InUse
+        {
+            return Ok(());
+        }
+        self.state.send_if_modified(|state| state.handed_over.take().is_some());
+        pool.unmount(self.id)
+    }
+
+    /// Stops its use for ever. The worker reports that.
+    pub(super) fn note_damage(&self, why: String) {
+        self.state.send_if_modified(|state| {
+            let is_new = state.damage.is_none();
+            state.damage.get_or_insert(why);
+            is_new
+        });
+    }
+
+    /// Runs something that blocks. It is completed also if the caller is cancelled.
+    pub(super) async fn on_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let own = Arc::clone(self);
+        super::blocking(move || work(&own)).await
+    }
+
+    /// Wakes those who wait for the record if `work` changes it.
+    fn announcing<T>(&self, work: impl FnOnce() -> T) -> T {
+        let before = self.record();
+        let result = work();
+        let after = self.record();
+        if before.report.sequence != after.report.sequence {
+            self.context.reports.notify_one();
+        }
+        if before.report.condition != after.report.condition {
+            tracing::info!(volume = %self.id, condition = ?after.report.condition, "volume");
+            self.state.send_modify(|_| ());
+        }
+        result
+    }
+
+    fn mount(&self) -> Result<(), StartError> {
+        let _turn = self.operation.lock();
+        if let Some(obstacle) = self.obstacle() {
+            return Err(obstacle);
+        }
+        let Err(error) = self.context.pool.mount(self.id) else { return Ok(()) };
+        if let pool::Error::Damaged(why) = &error {
+            self.note_damage(why.clone());
+        }
+        let other = || self.error(Reason::VolumeUnavailable, &format!("cannot be mounted: {error}"));
+        Err(self.obstacle().unwrap_or_else(other))
+    }
+}
+
+impl Claim {
+    /// The directory that instances get.
+    pub(crate) fn data(&self) -> PathBuf {
+        self.volume.context.pool.data_dir(self.volume.id)
+    }
+
+    /// Completes when the volume is fenced, deleted or damaged. The claim must be dropped then.
+    pub(crate) async fn revoked(&self) {
+        self.volume.revoked().await;
+    }
+
+    pub(super) fn is_exclusive(&self) -> bool {
+        self.is_exclusive
+    }
+
+    /// Mounts the volume, unless it is mounted.
+    pub(super) async fn mount(&self) -> Result<(), StartError> {
+        self.volume.on_thread(Volume::mount).await
+    }
+
+    /// Makes the claim exclusive, if nobody has such a claim and no process has the volume.
+    pub(super) fn make_exclusive(&mut self, holder: Holder) -> bool {
+        self.take_if(holder, |volume| !volume.has_processes())
+    }
+
+    /// Makes the claim exclusive for an instance that runs with the volume already.
+    pub(super) fn adopt(&mut self) {
+        self.take_if(Holder::Starting, |_| true);
+    }
+
+    fn take_if(&mut self, holder: Holder, is_free: impl FnOnce(&Volume) -> bool) -> bool {
+        self.volume.state.send_if_modified(|state| {
+            if state.holder.is_none() && is_free(&self.volume) {
+                (state.holder, self.is_exclusive) = (Some(holder), true);
+            }
+            false
+        });
+        self.is_exclusive
+    }
+
+    /// Lets another one write.
+    pub(super) fn share(&mut self) {
+        if std::mem::take(&mut self.is_exclusive) {
+            self.volume.state.send_modify(|state| state.holder = None);
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.share();
+        self.volume.state.send_if_modified(|state| {
+            state.claims -= 1;
+            state.claims == 0
+        });
+    }
+}
+
+/// Identifies a directory while it is mounted somewhere.
+pub(super) fn inode(dir: &Path) -> Option<u64> {
+    std::fs::symlink_metadata(dir).ok().map(|found| std::os::unix::fs::MetadataExt::ino(&found))
+}

@@ -1,0 +1,141 @@
+//! The task of one volume: it follows the plan, and runs the volume's jobs while it may be written.
+
+use super::{
+    jobs,
+    lifecycle::{Load, Next, StepError},
+    volume::Volume,
+};
+use rt::Backoff;
+use std::sync::Arc;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use types::{
+    limits,
+    volume::{Condition, DesiredVolume, Origin},
+};
+
+/// The running jobs of a volume. Dropping it cancels them.
+struct Jobs {
+    task: JoinSet<()>,
+    cancel: DropGuard,
+}
+
+impl Jobs {
+    fn start(volume: &Arc<Volume>) -> Self {
+        let (mut task, cancel) = (JoinSet::new(), CancellationToken::new());
+        task.spawn(jobs::run(Arc::clone(volume), cancel.clone()));
+        Self { task, cancel: cancel.drop_guard() }
+    }
+
+    async fn stop(mut self) {
+        drop(self.cancel);
+        self.task.join_next().await;
+    }
+}
+
+/// Runs until the volume is deleted and has left the plan.
+pub(super) async fn run(volume: Arc<Volume>) {
+    let (mut changes, mut plans) = (volume.state.subscribe(), volume.plan.subscribe());
+    let (mut backoff, mut retry_at) = (Backoff::restart(), Instant::now());
+    let mut running: Option<Jobs> = None;
+    loop {
+        let is_planned = !changes.borrow_and_update().is_unplanned;
+        if !is_planned && volume.record().report.condition == Condition::Deleted {
+            return;
+        }
+        if let Some(ended) = running.as_mut().and_then(|jobs| jobs.task.try_join_next()) {
+            tracing::error!(volume = %volume.id, ?ended, "its jobs ended; they are restarted");
+            running = None;
+        }
+        let is_writable = is_planned && volume.obstacle().is_none();
+        if let Some(jobs) = running.take_if(|_| !is_writable) {
+            jobs.stop().await;
+        }
+        let is_due = plans.borrow_and_update().has_changed() || Instant::now() >= retry_at;
+        match step(&volume, (is_planned && is_due).then_some(&mut running)).await {
+            Ok(()) if is_due => backoff.reset(),
+            Ok(()) => {}
+            Err(error) if is_due => {
+                tracing::warn!(volume = %volume.id, %error, "it is not as planned; retrying");
+                retry_at = Instant::now() + backoff.next_wait();
+            }
+            Err(_logged_when_due) => {}
+        }
+        if running.is_none() && is_planned && volume.obstacle().is_none() {
+            running = Some(Jobs::start(&volume));
+        }
+        let _ = timeout(limits::VOLUME_LOOK.into(), changes.changed()).await;
+    }
+}
+
+/// Reports damage and unmounts. With `jobs` it also follows the plan.
+async fn step(volume: &Arc<Volume>, jobs: Option<&mut Option<Jobs>>) -> Result<(), StepError> {
+    let damage = volume.state.borrow().damage.clone();
+    if let Some(why) = damage {
+        // A full disk must not keep a damaged volume from being deleted.
+        if let Err(error) = volume.on_thread(move |volume| volume.operate(|life| life.damaged(&why))).await {
+            tracing::debug!(volume = %volume.id, %error, "its damage cannot be stored; retrying");
+        }
+    }
+    let advanced = match jobs {
+        Some(jobs) => advance(volume, jobs).await,
+        None => Ok(()),
+    };
+    advanced.and(volume.on_thread(Volume::unmount_if_unused).await.map_err(StepError::from))
+}
+
+async fn advance(volume: &Arc<Volume>, jobs: &mut Option<Jobs>) -> Result<(), StepError> {
+    let is_deleted = volume.plan.borrow().desired == DesiredVolume::Deleted;
+    if is_deleted && volume.record().report.condition != Condition::Deleted {
+        if let Some(jobs) = jobs.take() {
+            jobs.stop().await;
+        }
+        jobs::forget(volume).await;
+    }
+    let once = move |volume: &Volume| {
+        volume.operate(|life| {
+            // The plan may have changed since: then the jobs still run.
+            let is_early = life.plan.desired == DesiredVolume::Deleted && !is_deleted;
+            life.advance(if is_early { Load::InUse } else { volume.load() })
+        })
+    };
+    if volume.on_thread(once).await? == Next::Restore {
+        match restore(volume).await {
+            Some(Ok(())) => volume.on_thread(once).await?,
+            Some(Err(why)) => {
+                volume.on_thread(|volume| volume.operate(|life| life.failed(StepError::Restore(why)))).await?
+            }
+            None => Next::Nothing,
+        };
+    }
+    Ok(())
+}
+
+/// Restores the backup that is the origin. `None` if the plan does not want that any more.
+async fn restore(volume: &Arc<Volume>) -> Option<Result<(), String>> {
+    let origin = volume.plan.borrow().origin.clone();
+    let Some(Origin::Backup { repository, id, cluster }) = &origin else { return None };
+    let cancel = CancellationToken::new();
+    let _when_the_agent_ends = cancel.clone().drop_guard();
+    let unwanted = async {
+        let mut changes = volume.state.subscribe();
+        let is_wanted = || {
+            let is_planned = !volume.state.borrow().is_unplanned;
+            let plan = volume.plan.borrow();
+            is_planned && plan.desired == DesiredVolume::Active && plan.origin == origin
+        };
+        while is_wanted() {
+            changes.changed().await.expect("the sender lives in the volume");
+        }
+        cancel.cancel();
+        std::future::pending().await
+    };
+    let restored = tokio::select! {
+        restored = jobs::restore(volume, repository, id, cluster.as_deref(), &cancel) => restored,
+        never = unwanted => never,
+    };
+    (!cancel.is_cancelled()).then_some(restored)
+}
