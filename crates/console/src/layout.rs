@@ -13,13 +13,14 @@ use axum::{
 use maud::{DOCTYPE, Markup, html};
 
 /// The menu: path, title, and the operation that the page reads. Users without access to it do not see the entry.
-pub(crate) static MENU: [(&str, &str, Declared); 15] = [
+pub(crate) static MENU: [(&str, &str, Declared); 16] = [
     ("/", "Overview", routes::EVENTS.declared()),
     ("/apps", "Apps", routes::APPS.declared()),
     ("/config", "Configuration", routes::NAMESPACES.declared()),
     ("/changes", "Changes", routes::CHANGES.declared()),
     ("/routes", "Routes", routes::ROUTES.declared()),
     ("/certificates", "Certificates", routes::CERTIFICATES.declared()),
+    ("/volumes", "Volumes", routes::VOLUMES.declared()),
     ("/nodes", "Nodes", routes::NODES.declared()),
     ("/cluster", "Cluster", routes::CLUSTER.declared()),
     ("/events", "Events", routes::EVENTS.declared()),

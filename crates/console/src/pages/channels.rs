@@ -28,7 +28,8 @@ pub(crate) static ACTIONS: &[Action] = &[
             Field::new("secret_url", "URL", Kind::Password("off")),
             Field::new("alerts", "Alerts", Kind::Words).initial(
                 "deploy.failed backup.failed node.offline certificate.expiring edge.down overlay.partition \
-                     drain.stuck scheduler.suspicion scheduler.move_limit scheduler.restarted",
+                     drain.stuck scheduler.suspicion scheduler.move_limit scheduler.restarted disk.pressure \
+                     volume.backup_failed volume.unproven volume.nearly_full volume.damaged volume.node_lost",
             ),
         ]),
     Action::new("test-channel", "Send a test notification", &routes::CHANNEL_TEST)

@@ -1,6 +1,6 @@
 //! An environment: its status, instances, routes, deploys and releases.
 
-use super::{env_link, routes::routes_table};
+use super::{env_link, routes::routes_table, volumes::volumes_table};
 use crate::{
     actions::Action,
     components::{self, event_link, list, maybe_time, or_dash, table, time},
@@ -120,6 +120,7 @@ fn render(found: &Environment) -> Markup {
         ]))
         @if found.instances.next.is_some() { p { "There are more: " code { "holdfast ps" } } }
         (routes_table(&status.routes))
+        @if !status.volumes.is_empty() { (volumes_table(&status.volumes, now)) }
         (table("deploys", "Deploys, newest first", "none", &found.deploys.rows, &[
             ("Deploy", &|deploy| html! {
                 a .id href={ "/apps/" (app) "/" (env) "/deploys/" (deploy.id) } { (deploy.id) }

@@ -18,6 +18,7 @@ pub(crate) mod routes;
 pub(crate) mod system;
 pub(crate) mod tokens;
 pub(crate) mod users;
+pub(crate) mod volumes;
 
 use super::{Console, actions::Action, page_context::PageContext};
 use api::routes::fill;
@@ -34,6 +35,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/config", config::rules::ACTIONS),
     ("/config", config::values::ACTIONS),
     ("/changes", config::changes::ACTIONS),
+    ("/volumes", volumes::ACTIONS),
     ("/nodes", nodes::ACTIONS),
     ("/cluster", cluster::ACTIONS),
     ("/requests", requests::ACTIONS),
@@ -52,6 +54,8 @@ pub(crate) fn router() -> Router<Console> {
         .route("/apps/{app}/{env}", get(environments::show))
         .route("/apps/{app}/{env}/deploys/{deploy}", get(environments::deploy))
         .route("/apps/{app}/{env}/instances/{id}", get(logs::instance))
+        .route("/apps/{app}/{env}/volumes/{volume}", get(volumes::show))
+        .route("/volumes", get(volumes::all))
         .route("/config", get(config::namespaces::list))
         .route("/config/{namespace}", get(config::namespaces::show))
         .route("/config/{namespace}/compare", get(config::values::compare))

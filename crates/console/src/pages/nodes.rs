@@ -81,7 +81,8 @@ pub(crate) async fn show(page: PageContext) -> Response {
                     @if let Some(short) = &node.pressure { "takes no new instances: " (short) ". " }
                     @if let Some(foreign) = &node.apart { (foreign) }
                     @if let Some(why) = &node.overlay_error { " no overlay: " (why) }
-                    @if node.pressure.is_none() && node.apart.is_none() && node.overlay_error.is_none() { "none" }
+                    @if let Some(unknown) = &node.unknown_volumes { " " (unknown) }
+                    @else if node.pressure.is_none() && node.apart.is_none() && node.overlay_error.is_none() { "none" }
                 }),
             ]))
             (links(&nodes.rows))

@@ -30,7 +30,7 @@ pub enum ChannelsVerb {
 }
 
 /// What a channel can report.
-const ALERTS: [&str; 10] = [
+const ALERTS: [&str; 16] = [
     "deploy.failed",
     "backup.failed",
     "node.offline",
@@ -41,6 +41,12 @@ const ALERTS: [&str; 10] = [
     "scheduler.suspicion",
     "scheduler.move_limit",
     "scheduler.restarted",
+    "disk.pressure",
+    "volume.backup_failed",
+    "volume.unproven",
+    "volume.nearly_full",
+    "volume.damaged",
+    "volume.node_lost",
 ];
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

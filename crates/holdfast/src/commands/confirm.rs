@@ -18,7 +18,7 @@ use api::{ActDone, Client, ClientError, Code, ConfirmedBy, Explained, Outcome, P
 use clap::Args;
 use serde_json::{Value as Json, json};
 use std::io::{BufRead, IsTerminal as _, Write};
-use types::RequestId;
+use types::{EventId, RequestId};
 
 /// How a guarded action is confirmed.
 #[derive(Clone, Debug, Default, Args)]
@@ -100,7 +100,16 @@ pub enum Resolve {
 }
 
 /// Explains an action, has it confirmed, and runs it.
-pub async fn run(context: &Context, mut action: Action, args: ConfirmArgs) -> Result<(), Failure> {
+pub async fn run(context: &Context, action: Action, args: ConfirmArgs) -> Result<(), Failure> {
+    act(context, action, args).await.map(drop)
+}
+
+/// The same; returns the event that records the action, if it ran and has one.
+pub async fn act(
+    context: &Context,
+    mut action: Action,
+    args: ConfirmArgs,
+) -> Result<Option<EventId>, Failure> {
     let id = context.intent();
     if let Some(token) = &args.confirm {
         ignore_yes(&args);
@@ -116,11 +125,9 @@ pub async fn run(context: &Context, mut action: Action, args: ConfirmArgs) -> Re
         return send(context, &action, id, None).await;
     }
     let command = || confirming_command(context, &action, &explained);
-    if let Some(acknowledged) = settle(context.form, &explained, &args, command)? {
-        action.acknowledge(&acknowledged);
-        send(context, &action, id, Some((&explained.token, ConfirmedBy::Person))).await?;
-    }
-    Ok(())
+    let Some(acknowledged) = settle(context.form, &explained, &args, command)? else { return Ok(None) };
+    action.acknowledge(&acknowledged);
+    send(context, &action, id, Some((&explained.token, ConfirmedBy::Person))).await
 }
 
 /// Shows an explanation and asks for the confirmation. Returns the typed acknowledgements, or nothing if only the
@@ -213,7 +220,7 @@ async fn send(
     action: &Action,
     id: RequestId,
     confirmation: Option<(&str, ConfirmedBy)>,
-) -> Result<(), Failure> {
+) -> Result<Option<EventId>, Failure> {
     let call =
         async |client: &Client| client.run_act::<ActDone>(&action.path, id, confirmation, &action.body).await;
     let sent = match action.resolve {
@@ -233,7 +240,7 @@ async fn send(
     };
     let done = sent.map_err(with_command)?;
     context.form.result(&done, || summary(&done));
-    Ok(())
+    Ok(done.event)
 }
 
 /// For a refused confirmation, the hint is the command that explains again, and not the API call.

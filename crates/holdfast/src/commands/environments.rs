@@ -34,6 +34,12 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
     let place = context.place()?;
     let status = context.read(routes::ENV, &place.names()).await?;
     context.form.print(&status, || print_status(&status, context.client.time()));
+    // A link that is down explains failures that no instance shows.
+    if context.form.is_text()
+        && let Ok(nodes) = context.rows(routes::NODES, &[]).await
+    {
+        super::links::print_errors(context, &nodes);
+    }
     Ok(())
 }
 
@@ -58,6 +64,10 @@ fn print_status(status: &EnvStatus, now: Timestamp) {
     if !status.routes.is_empty() {
         output::line("");
         output::table_of(&status.routes, now);
+    }
+    if !status.volumes.is_empty() {
+        output::line("");
+        output::table_of(&status.volumes, now);
     }
     output::line("");
     output::line(match (status.converged, status.why.is_empty()) {

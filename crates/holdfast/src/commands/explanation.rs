@@ -45,7 +45,7 @@ fn table(facts: &Value) -> String {
         Value::Object(fields) => {
             let (tables, plain): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| is_table(value));
             let pairs: Vec<Vec<String>> =
-                plain.iter().map(|(name, value)| vec![(*name).clone(), cell(value)]).collect();
+                plain.iter().map(|(name, value)| vec![(*name).clone(), fact(name, value)]).collect();
             let mut text = match pairs.is_empty() {
                 true => String::new(),
                 false => output::columns(&["FACT", "IS"], &pairs),
@@ -75,6 +75,13 @@ fn rows_of(rows: &[Value]) -> String {
     let cells: Vec<Vec<String>> =
         rows.iter().map(|row| names.iter().map(|name| cell(&row[name.as_str()])).collect()).collect();
     output::columns(&headings, &cells)
+}
+
+fn fact(name: &str, value: &Value) -> String {
+    match value.as_u64() {
+        Some(ms) if ["lost_from", "lost_to"].contains(&name) => types::Timestamp::from_ms(ms).to_string(),
+        _ => cell(value),
+    }
 }
 
 fn cell(value: &Value) -> String {

@@ -99,7 +99,7 @@ pub async fn finish(
     place: Option<&EnvironmentName>,
     done: Executed,
 ) -> Result<(), Failure> {
-    let Executed { receipt, unread, since } = done;
+    let Executed { receipt, unread, since, .. } = done;
     let (mut deploy, mut failure) = (None, None);
     if let Some(place) = place.filter(|_| context.wait) {
         match (&unread, receipt.result.deploy) {

@@ -35,6 +35,7 @@ mod tokens;
 mod users;
 mod version;
 mod views;
+mod volumes;
 mod wait;
 mod webhooks;
 mod write;
@@ -126,6 +127,8 @@ pub enum Daily {
     },
     /// Manage the secrets of an environment
     Secrets(OptionalVerb<secrets::SecretsVerb>),
+    /// Manage volumes, their snapshots and their backups
+    Volumes(OptionalVerb<volumes::VolumesVerb>),
     /// Manage API tokens
     Tokens(OptionalVerb<tokens::TokensVerb>),
     /// Manage users
@@ -258,6 +261,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Images { node } => images::run(context, node.as_deref()).await,
         Daily::Nodes(OptionalVerb { verb }) => nodes::run(context, verb).await,
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
+        Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
         Daily::Tokens(OptionalVerb { verb }) => tokens::run(context, global, verb).await,
         Daily::Members(OptionalVerb { verb }) => users::run(context, verb).await,
         Daily::Registries(OptionalVerb { verb }) => registries::run(context, verb).await,

@@ -152,6 +152,9 @@ async fn list(context: &Context) -> Result<(), Failure> {
     if let Some(why) = rows.iter().find_map(|row| row.held.as_ref()) {
         context.form.note(&format!("note: {why}"));
     }
+    for unknown in rows.iter().filter_map(|row| row.unknown_volumes.as_ref()) {
+        context.form.note(&format!("note: {unknown}"));
+    }
     for (node, drain) in rows.iter().filter_map(|row| Some((&row.name, row.drain.as_ref()?))) {
         context.form.note(&format!("note: {node}: {drain}"));
     }

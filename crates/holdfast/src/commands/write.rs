@@ -25,6 +25,8 @@ pub struct Executed {
     pub receipt: Receipt,
     /// Why the events and the result of the receipt are unknown: its answer was lost, and its events could not be read.
     pub unread: Option<String>,
+    /// Whether its answer was lost, and with it any secret: the receipt is made from the log.
+    pub is_recovered: bool,
     /// When it was sent.
     pub since: Instant,
 }
@@ -40,7 +42,7 @@ impl Context {
         let (id, since) = (self.intent(), Instant::now());
         let call = async |client: &Client| client.write(operation, path, id, body).await;
         let executed = match once(self, id, &self.resolves(id), call).await? {
-            WriteResult::Answered(receipt) => Executed { receipt, unread: None, since },
+            WriteResult::Answered(receipt) => Executed { receipt, unread: None, is_recovered: false, since },
             WriteResult::Found { state, by } => recovered(&by, *state, since).await,
         };
         let receipt = &executed.receipt;
@@ -132,6 +134,7 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
             "node" => result.node = subject.parse().ok(),
             "namespace" => result.namespace = subject.parse().ok(),
             "change" => result.change = subject.parse().ok(),
+            "volume" => result.volume = subject.parse().ok(),
             "token" => result.token = subject.parse().ok(),
             _ => {}
         }
@@ -142,5 +145,5 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
         events.push(EventSummary { id: event.id, kind: event.kind, subject: event.subject.id });
     }
     let receipt = Receipt { request_id: id, outcome: Outcome::Executed, event: last, events, result };
-    Executed { receipt, unread, since }
+    Executed { receipt, unread, is_recovered: true, since }
 }

@@ -374,3 +374,69 @@ fn an_image_that_no_server_could_read_is_refused_at_its_line() {
         parse("holdfast.toml", &GOOD.replacen(good, valid, 1)).expect(valid);
     }
 }
+
+const VOLUMES: &str = r#"
+[processes.db]
+memory = "256Mi"
+
+[[volumes]]
+name = "data"
+process = "db"
+path = "/var/lib/db"
+size = "1Gi"
+owner = "db:999"
+backup = { every = "6h", keep = 7, verify = ["/bin/check"], rate = "10Mi" }
+snapshot = { before = ["/bin/flush"] }
+
+[[volumes]]
+name = "wal"
+process = 'db'
+path = "/var/lib/db-wal"
+size = "64Mi"
+"#;
+
+#[test]
+fn volumes_are_checked_each_at_its_place() {
+    let with = |from: &str, to: &str| {
+        assert_eq!(VOLUMES.matches(from).count(), 1, "{from:?} is there once");
+        parse("holdfast.toml", &format!("{GOOD}{}", VOLUMES.replacen(from, to, 1)))
+    };
+    let manifest =
+        with("'db'\npath = \"/var/lib/db-wal", "'web'\npath = \"/var/lib/db").expect("another process");
+    assert!(!types::manifest::first::fits(&manifest));
+    with("db-wal", "db2").expect("a path beside another");
+    let wal = "\"/var/lib/db-wal\"";
+    for (from, to, expected) in [
+        ("'db'", "'bd'", "36:11: volumes[1].process: no process \"bd\"; there is db, web"),
+        ("\"wal\"", "\"data\"", "35:8: volumes[1].name: an earlier volume is named data"),
+        ("\"wal\"\nprocess = 'db'", "\"data\"\nprocess = 'web'", "process db mounts data already"),
+        ("db-wal", "db/wal", "37:8: volumes[1].path: volume data is at /var/lib/db, and one volume cannot"),
+        (wal, "'/var'", "volume data is at /var/lib/db"),
+        (wal, "'/var/lib/db'", "volume data is at /var/lib/db"),
+        (wal, "'wal'", "wants an absolute path"),
+        (wal, "'/'", "cannot replace the whole image"),
+        (wal, "'/wal/'", "without ., .., //"),
+        (wal, "'/wal/../proc'", "without ., .., //"),
+        (wal, "\"/w\\nal\"", "control characters"),
+        (wal, "'/proc/wal'", "Holdfast mounts /proc"),
+        (wal, "'/run'", "Holdfast mounts /run/secrets"),
+        (wal, "'/etc'", "Holdfast mounts /etc/hosts"),
+        ("64Mi", "1Mi", "38:8: volumes[1].size: is 1Mi; wants 16Mi to"),
+        ("db:999", "db:", "30:9: volumes[0].owner: wants USER or USER:GROUP"),
+        ("db:999", "1:2:3", "volumes[0].owner"),
+        ("db:999", "4294967295", "volumes[0].owner"),
+        ("keep = 7", "keep = 0", "31:33: volumes[0].backup.keep: is 0; wants 1 to"),
+        ("6h", "10ms", "volumes[0].backup.every: wants 1s to"),
+        ("keep = 7", "keep = 7, verify_every = '0s'", "volumes[0].backup.verify_every"),
+        ("10Mi", "1Ki", "volumes[0].backup.rate: wants at least 64Ki"),
+        ("/bin/check", "\\u0000", "volumes[0].backup.verify: a NUL"),
+        ("/bin/flush", "", "volumes[0].snapshot.before: wants the program first"),
+    ] {
+        let error = with(from, to).expect_err(to).to_string();
+        assert!(error.contains(expected), "{to}: {error}");
+    }
+    let more = |n| format!("[[volumes]]\nname = 'v{n}'\nprocess = 'web'\npath = '/v{n}'\nsize = '1Gi'\n");
+    let many: String = (0..=limits::PROCESS_VOLUMES).map(more).collect();
+    let error = parse("holdfast.toml", &format!("{GOOD}{many}")).expect_err("too many").to_string();
+    assert!(error.contains("volumes[8].process: a process has at most 8 volumes"), "{error}");
+}

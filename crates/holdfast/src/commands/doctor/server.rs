@@ -187,6 +187,8 @@ fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {
                 Finding::attention("nodes", format!("{} {what}", row.name), "holdfast nodes list")
             }),
         );
+        let unknown = row.unknown_volumes.iter();
+        findings.extend(unknown.map(|what| Finding::attention("nodes", what, "holdfast volumes list")));
     }
     if rows.is_empty() {
         findings.push(Finding::attention("nodes", "there are none", "holdfast nodes join-token"));

@@ -1,0 +1,121 @@
+//! `holdfast volumes copy-in` and `copy-out`
+
+use super::Target;
+use crate::{context::Context, failure::Failure};
+use agent::archive::{self, Owners};
+use api::{
+    ClientError, Code, Outcome, Problem,
+    copy::{self, CopyQuery},
+};
+use clap::Args;
+use serde_json::json;
+use std::{
+    fs::{self, File},
+    io::{self, IsTerminal, Read, Write},
+    path::{Path, PathBuf},
+};
+
+#[derive(Debug, Args)]
+pub struct CopyIn {
+    /// A directory, whose content is copied; a file; or - for a tar archive on standard input
+    #[arg(value_name = "DIR|FILE|-")]
+    from: PathBuf,
+    /// The volume, and a directory in it, which is created if necessary
+    #[arg(value_name = "VOLUME[:PATH]")]
+    to: String,
+    /// Keep the numeric owners of the files [default: the owner of the directory that they are copied into]
+    #[arg(long)]
+    keep_owners: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct CopyOut {
+    /// The volume, and a file or a directory in it, whose content is copied
+    #[arg(value_name = "VOLUME[:PATH]")]
+    from: String,
+    /// A directory, which is created if necessary; or - for a tar archive on standard output
+    #[arg(value_name = "DIR|-")]
+    to: PathBuf,
+}
+
+fn place<'a>(context: &'a Context, text: &str) -> Result<(Target<'a>, CopyQuery), Failure> {
+    let (name, path) = text.split_once(':').unwrap_or((text, ""));
+    Ok((Target::new(context, name.into())?, CopyQuery { path: path.into(), keep_owners: false }))
+}
+
+fn is_standard(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Runs `volumes copy-in`.
+pub(super) async fn run_in(
+    context: &Context,
+    CopyIn { from, to, keep_owners }: CopyIn,
+) -> Result<(), Failure> {
+    let (target, query) = place(context, &to)?;
+    let source = match is_standard(&from) {
+        true if io::stdin().is_terminal() => {
+            return Err(Failure::usage(
+                "standard input is a terminal",
+                "pipe a tar archive into the command",
+            ));
+        }
+        true => None,
+        false => Some(open(&from).map_err(|error| {
+            Failure::usage(format!("cannot read {}: {error}", from.display()), "name a directory or a file")
+        })?),
+    };
+    let frames = copy::produce(move |to| match source {
+        Some((dir, name)) => archive::pack(&dir, &name, to),
+        None => io::copy(&mut io::stdin().lock(), to).map(drop),
+    });
+    let query = CopyQuery { keep_owners, ..query };
+    context.client.copy_in(&target.path(), &query, frames).await.map_err(|error| match error {
+        ClientError::Problem(problem) => Failure::of_write(problem),
+        ClientError::Unknown { .. } => {
+            Failure::new(Code::UnknownOutcome, error.to_string(), "the same command copies all again")
+        }
+        _ => Failure::of_read(error),
+    })?;
+    context.form.result(&json!({ "from": from.to_string_lossy(), "to": to }), || format!("copied into {to}"));
+    Ok(())
+}
+
+/// A directory and what to pack in it. Links in a path that the user gives are followed.
+fn open(path: &Path) -> io::Result<(File, PathBuf)> {
+    let path = fs::canonicalize(path)?;
+    match path.parent().zip(path.file_name()).filter(|_| !path.is_dir()) {
+        Some((dir, name)) => Ok((File::open(dir)?, name.into())),
+        None => Ok((File::open(&path)?, PathBuf::new())),
+    }
+}
+
+/// Runs `volumes copy-out`.
+pub(super) async fn run_out(context: &Context, CopyOut { from, to }: CopyOut) -> Result<(), Failure> {
+    let (target, query) = place(context, &from)?;
+    if is_standard(&to) && io::stdout().is_terminal() {
+        return Err(Failure::usage(
+            "standard output is a terminal",
+            "redirect it to a file, or name a directory",
+        ));
+    }
+    let frames = context.client.copy_out(&target.path(), &query).await.map_err(Failure::of_read)?;
+    let dir = to.clone();
+    let store = move |from: &mut dyn Read| {
+        if is_standard(&dir) {
+            return io::copy(from, &mut io::stdout().lock()).and_then(|_| io::stdout().flush());
+        }
+        let top = fs::create_dir_all(&dir).and_then(|()| File::open(&dir));
+        let top = top.map_err(|error| io::Error::other(format!("{}: {error}", dir.display())))?;
+        archive::unpack(from, &top, Path::new(""), Owners::Caller)
+    };
+    copy::consume(frames, store).await.map_err(|why| {
+        let problem = Problem::new(Code::VolumeFailed, format!("the copy of {from} is not complete: {why}"));
+        Failure::from(problem.with_outcome(Outcome::NotExecuted).with_hint(target.command("show")))
+    })?;
+    if !is_standard(&to) {
+        let to = to.to_string_lossy();
+        context.form.result(&json!({ "from": from, "to": to }), || format!("copied into {to}"));
+    }
+    Ok(())
+}

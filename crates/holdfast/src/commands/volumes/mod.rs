@@ -1,0 +1,248 @@
+//! `holdfast volumes`
+
+mod copy;
+mod restore;
+mod show;
+mod store;
+mod tasks;
+
+use super::{
+    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    follow,
+};
+use crate::{
+    args::OptionalVerb,
+    context::{Context, EnvironmentName},
+    failure::Failure,
+    output::{self, Progress},
+};
+use api::{
+    Code, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow, VolumeState, VolumesQuery,
+    operation::Act, routes,
+};
+use clap::{Args, Subcommand};
+use std::fmt::Display;
+use tokio::time::Instant;
+use types::{ByteSize, EventId, Name, limits, volume::Task};
+
+#[derive(Debug, Subcommand)]
+pub enum VolumesVerb {
+    /// List the volumes of the org
+    List {
+        /// Also list deleted volumes, whose backups can still be restored
+        #[arg(long, short)]
+        all: bool,
+    },
+    /// Show a volume with its snapshots and backups
+    Show(VolumeArg),
+    /// Create an empty volume; those in a manifest are created by its first deploy
+    Create {
+        name: Name,
+        /// Its size, as in 10Gi
+        #[arg(long)]
+        size: ByteSize,
+        /// Its node [default: one that has room]
+        #[arg(long)]
+        node: Option<String>,
+    },
+    /// Make a volume larger
+    Grow {
+        #[command(flatten)]
+        volume: VolumeArg,
+        /// The new size, as in 20Gi
+        #[arg(long)]
+        size: ByteSize,
+    },
+    /// Mount a volume in a process, with a deploy
+    Attach {
+        #[command(flatten)]
+        volume: VolumeArg,
+        /// The process
+        #[arg(long)]
+        process: Name,
+        /// Where it is mounted
+        #[arg(long)]
+        path: String,
+    },
+    /// Unmount a volume, with a deploy; its data is kept
+    Detach(VolumeArg),
+    /// Take a snapshot, which stays on the volume's node
+    Snapshot {
+        #[command(flatten)]
+        volume: VolumeArg,
+        /// Delete this snapshot instead
+        #[arg(long, value_name = "NUMBER")]
+        delete: Option<u32>,
+    },
+    /// Make a backup now
+    Backup(VolumeArg),
+    /// Restore the newest backup aside and check it
+    Verify(VolumeArg),
+    /// Replace a volume with a snapshot or a backup; the old copy is kept and fenced
+    Restore(restore::RestoreArgs),
+    /// Copy files into a volume that no instance has
+    CopyIn(copy::CopyIn),
+    /// Copy files out of a volume, as they are at one moment
+    CopyOut(copy::CopyOut),
+    /// Delete a volume and its snapshots; its backups stay
+    Delete {
+        #[command(flatten)]
+        volume: VolumeArg,
+        /// Delete it although it has no proven backup
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        why: OptionalReasonArgs,
+    },
+    /// Manage where volumes are backed up to
+    Store(OptionalVerb<store::StoreVerb>),
+}
+
+#[derive(Debug, Args)]
+pub struct VolumeArg {
+    /// The volume: NAME, NAME.REPLICA or an id
+    #[arg(value_name = "VOLUME")]
+    name: String,
+}
+
+/// Runs `volumes`.
+pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Failure> {
+    let target = |volume: VolumeArg| Target::new(context, volume.name);
+    match verb.unwrap_or(VolumesVerb::List { all: false }) {
+        VolumesVerb::List { all } => {
+            let query = VolumesQuery { deleted: all, ..VolumesQuery::default() };
+            let rows = context.rows_with(routes::VOLUMES, &[&context.org], &query).await?;
+            output::rows(context.form, &rows, context.client.time());
+            Ok(())
+        }
+        VolumesVerb::Show(volume) => {
+            let row = context.read(routes::VOLUME, &target(volume)?.path()).await?;
+            context.form.print(&row, || show::print(&row, context.client.time()));
+            Ok(())
+        }
+        VolumesVerb::Create { name, size, node } => create(context, VolumeRequest { name, size, node }).await,
+        VolumesVerb::Grow { volume, size } => {
+            let target = target(volume)?;
+            let done =
+                context.write(routes::VOLUME_GROW, &target.path(), &VolumeGrowRequest { size }).await?;
+            context.form.note(&format!("whether it has grown: {}", target.command("show")));
+            follow::print_receipt(context, done).await
+        }
+        VolumesVerb::Attach { volume, process, path } => {
+            let (target, request) = (target(volume)?, VolumeAttachRequest { process, path });
+            let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
+            context.form.note("add it to the manifest too: the next apply without it detaches it");
+            follow::finish(context, Some(&target.place), done).await
+        }
+        VolumesVerb::Detach(volume) => {
+            let target = target(volume)?;
+            let done = context.write(routes::VOLUME_DETACH, &target.path(), &()).await?;
+            follow::finish(context, Some(&target.place), done).await
+        }
+        VolumesVerb::Snapshot { volume, delete } => {
+            tasks::run(&target(volume)?, delete.map_or(Task::Snapshot, Task::DeleteSnapshot)).await
+        }
+        VolumesVerb::Backup(volume) => tasks::run(&target(volume)?, Task::Backup).await,
+        VolumesVerb::Verify(volume) => tasks::run(&target(volume)?, Task::Verify).await,
+        VolumesVerb::Restore(args) => restore::run(context, args).await,
+        VolumesVerb::CopyIn(args) => copy::run_in(context, args).await,
+        VolumesVerb::CopyOut(args) => copy::run_out(context, args).await,
+        VolumesVerb::Delete { volume, force, why } => {
+            let flags = if force { " --force" } else { "" };
+            let mut action = target(volume)?.action("delete", flags, routes::VOLUME_DELETE, &why);
+            action.body["force"] = force.into();
+            confirm::run(context, action, why.confirm).await
+        }
+        VolumesVerb::Store(OptionalVerb { verb }) => store::run(context, verb).await,
+    }
+}
+
+async fn create(context: &Context, request: VolumeRequest) -> Result<(), Failure> {
+    let target = Target::new(context, request.name.to_string())?;
+    let done = context.write(routes::VOLUME_CREATE, &target.place.names(), &request).await?;
+    let (event, wait) = (done.receipt.event, context.wait);
+    follow::print_receipt(context, done).await?;
+    if wait { target.until_made(event).await } else { Ok(()) }
+}
+
+/// The volume that a command is about.
+struct Target<'a> {
+    context: &'a Context,
+    place: EnvironmentName,
+    name: String,
+}
+
+impl<'a> Target<'a> {
+    fn new(context: &'a Context, name: String) -> Result<Self, Failure> {
+        Ok(Self { context, place: context.place()?, name })
+    }
+
+    fn path(&self) -> [&(dyn Display + Sync); 4] {
+        [&self.place.org, &self.place.app, &self.place.env, &self.name]
+    }
+
+    fn words(&self, verb: &str) -> String {
+        let EnvironmentName { org, app, env } = &self.place;
+        format!("volumes {verb} {} --org {org} --app {app} --env {env}", quoted(&self.name))
+    }
+
+    /// The command line with this verb.
+    fn command(&self, verb: &str) -> String {
+        format!("holdfast {}", self.words(verb))
+    }
+
+    fn action<I>(&self, verb: &str, flags: &str, operation: Act<I>, why: &OptionalReasonArgs) -> Action {
+        let command = format!("{}{flags}", self.words(verb));
+        Action::new(&command, operation.filled(&self.path()), Resolve::Request, None, &why.reason)
+    }
+
+    /// Reads the volume, as of an executed event or later, until `finished` gives something.
+    async fn until<T>(
+        &self,
+        event: EventId,
+        finished: impl Fn(VolumeRow) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let deadline = self.context.deadline(limits::WAIT_DEFAULT);
+        let client = self.context.client.clone().at_least(event);
+        let mut progress = Progress::new(self.context.form);
+        let look = async || client.read(routes::VOLUME, &self.path()).await;
+        let why = loop {
+            let row = match follow::persistently(&look, deadline, &mut progress).await {
+                Ok(row) => row,
+                Err(error) => break error.map_or("no answer".to_owned(), |error| error.to_string()),
+            };
+            let doing = row.activity.clone().unwrap_or_else(|| row.state.to_string());
+            if let Some(result) = finished(row) {
+                return Ok(result);
+            }
+            if Instant::now() + limits::WAIT_POLL.into() > deadline {
+                break doing;
+            }
+            progress.show(&doing);
+            tokio::time::sleep(limits::WAIT_POLL.into()).await;
+        };
+        let what = format!("executed at event {event}; it has not finished in the time given: {why}");
+        Err(executed(Code::StillGoing, what, self.command("show")))
+    }
+
+    /// Waits until its node has created or restored it.
+    async fn until_made(&self, event: EventId) -> Result<(), Failure> {
+        let is_pending = |state| matches!(state, VolumeState::Creating | VolumeState::Restoring);
+        let row = self.until(event, |row| (!is_pending(row.state)).then_some(row)).await?;
+        let is_bad = matches!(row.state, VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost);
+        match row.problems.into_iter().next().filter(|_| is_bad) {
+            Some(problem) => Err(executed(Code::VolumeFailed, problem.what, problem.hint)),
+            None => {
+                self.context
+                    .form
+                    .note(&format!("volume {} ({}) is {} on {}", row.name, row.id, row.state, row.node));
+                Ok(())
+            }
+        }
+    }
+}
+
+/// The failure of what an executed request has started.
+fn executed(code: Code, what: String, next: String) -> Failure {
+    api::Problem::new(code, what).with_outcome(api::Outcome::Executed).with_hint(next).into()
+}

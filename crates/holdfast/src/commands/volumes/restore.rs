@@ -1,0 +1,66 @@
+//! `volumes restore`
+
+use super::{Target, VolumeArg};
+use crate::{
+    commands::confirm::{self, OptionalReasonArgs, quoted},
+    context::Context,
+    failure::Failure,
+};
+use api::{VolumeRestoreRequest, routes};
+use clap::Args;
+use serde_json::json;
+use types::ByteSize;
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    volume: VolumeArg,
+    /// Restore this snapshot
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["backup", "repository"])]
+    snapshot: Option<u32>,
+    /// Restore this backup, or `latest` [default: the last proven one]
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Restore from a repository that this cluster has no record of
+    #[arg(long, value_name = "URL")]
+    repository: Option<String>,
+    /// Accept a backup that another cluster has made
+    #[arg(long, requires = "repository")]
+    foreign: bool,
+    /// The node of the new volume [default: that of the old one]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// The size of the new volume; needed if no volume has this name yet
+    #[arg(long)]
+    size: Option<ByteSize>,
+    #[command(flatten)]
+    why: OptionalReasonArgs,
+}
+
+/// Has a restore confirmed, and waits until the new volume is filled.
+pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
+    let RestoreArgs { volume, snapshot, backup, repository, foreign, to, size, why } = args;
+    let target = Target::new(context, volume.name)?;
+    let number = snapshot.map(|number| number.to_string());
+    let size_text = size.map(|size| size.to_string());
+    let options = [
+        ("snapshot", &number),
+        ("backup", &backup),
+        ("repository", &repository),
+        ("to", &to),
+        ("size", &size_text),
+    ];
+    let given =
+        options.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quoted(value.as_ref()?))));
+    let flags: String = given.chain(foreign.then(|| " --foreign".to_owned())).collect();
+    let mut action = target.action("restore", &flags, routes::VOLUME_RESTORE, &why);
+    let (reason, acknowledge) = (why.reason, Vec::new());
+    action.body =
+        json!(VolumeRestoreRequest { snapshot, backup, repository, foreign, to, size, reason, acknowledge });
+    let done = confirm::act(context, action, why.confirm).await?;
+    let Some(event) = done.filter(|_| context.wait) else { return Ok(()) };
+    // An id may be that of a fenced or deleted volume. The one that has the name keeps it until the new one is ready.
+    let named = Target::new(context, target.until(event, |row| Some(row.name)).await?)?;
+    let new = named.until(event, |row| Some(row.replaced_by.unwrap_or(row.id))).await?;
+    Target::new(context, new.to_string())?.until_made(event).await
+}

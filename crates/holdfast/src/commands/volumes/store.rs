@@ -1,0 +1,92 @@
+//! `volumes store`: where the volumes of an org are backed up to.
+
+use crate::{
+    commands::{
+        confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+        follow,
+    },
+    context::Context,
+    failure::Failure,
+    output,
+};
+use api::{BackupStoreRequest, SecretText, routes};
+use clap::{Args, Subcommand};
+use formats::without_line_end;
+use serde_json::json;
+use std::{
+    io::Read as _,
+    path::{Path, PathBuf},
+};
+use types::limits;
+
+#[derive(Debug, Subcommand)]
+pub enum StoreVerb {
+    /// Show the backup store
+    Show,
+    /// Set the backup store; endpoint, region and credentials of S3 are taken from the AWS_… variables
+    Set(SetArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct SetArgs {
+    /// s3://BUCKET/PREFIX, or a directory that each node has
+    url: String,
+    /// A file with the password of the repositories [default: the present one, or a new one that is printed once]
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Change the URL or the password although the store holds backups
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    why: OptionalReasonArgs,
+}
+
+/// Runs `volumes store`.
+pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<(), Failure> {
+    let Some(StoreVerb::Set(args)) = verb else {
+        let store = context.read(routes::BACKUP_STORE, &[&context.org]).await?;
+        context.form.print(&store, || {
+            let (url, backups, at) = (&store.url, store.backups, output::time(store.at));
+            output::line(&format!("{url}  backups: {backups}  set by {} at {at}", store.by));
+        });
+        return Ok(());
+    };
+    let SetArgs { url, password_file, replace, why } = args;
+    let set = |name: &&str| Some(((*name).to_owned(), SecretText::new(std::env::var(name).ok()?)));
+    let credentials =
+        api::BACKUP_STORE_VARIABLES.iter().filter(|_| url.starts_with("s3://")).filter_map(set).collect();
+    let password = password_file.as_deref().map(password_in).transpose()?;
+    let request = BackupStoreRequest { url: Some(url.clone()), password, credentials };
+    if replace {
+        let file = password_file.map(|file| format!(" --password-file {}", quoted(&file.to_string_lossy())));
+        let (org, file) = (&context.org, file.unwrap_or_default());
+        let command = format!("volumes store set {}{file} --replace --org {org}", quoted(&url));
+        let path = routes::BACKUP_STORE_REPLACE.filled(&[org]);
+        let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+        action.body["store"] = json!(request);
+        return confirm::run(context, action, why.confirm).await;
+    }
+    let done = context.write(routes::BACKUP_STORE_SET, &[&context.org], &request).await?;
+    if done.receipt.result.secret.is_some() {
+        context
+            .form
+            .note("the password is shown only now; keep it outside the cluster: no backup opens without it");
+    }
+    let is_lost = done.receipt.result.secret.is_none() && request.password.is_none() && done.is_recovered;
+    if is_lost {
+        output::note(
+            "the answer was lost; if it had a new password, set one of your own with --password-file",
+        );
+    }
+    follow::print_receipt(context, done).await
+}
+
+fn password_in(file: &Path) -> Result<SecretText, Failure> {
+    let mut text = String::new();
+    let most = limits::REGISTRY_SECRET as u64 + 2;
+    std::fs::File::open(file).and_then(|file| file.take(most).read_to_string(&mut text)).map_err(
+        |error| Failure::usage(format!("{}: {error}", file.display()), "name a file with the password"),
+    )?;
+    text.truncate(without_line_end(text.as_bytes()).len());
+    Ok(SecretText::new(text))
+}
