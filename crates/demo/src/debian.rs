@@ -43,35 +43,7 @@ impl Debian<'_> {
     /// # Errors
     /// A package is not installed, or a tool fails.
     pub fn build(&self, folder: &Path, tag: &str) -> Outcome {
-        let root = folder.with_extension(format!("{tag}.root"));
-        let failed = |error| Failure::new(format!("make the files of {tag}"), error);
-        fs::create_dir_all(root.join("usr")).map_err(failed)?;
-        for name in MERGED {
-            fs::create_dir_all(root.join("usr").join(name)).map_err(failed)?;
-            symlink(format!("usr/{name}"), root.join(name)).map_err(failed)?;
-        }
-        for (name, mode) in [("tmp", 0o1777), ("run", 0o755), ("proc", 0o755), ("sys", 0o755), ("dev", 0o755)]
-        {
-            fs::create_dir_all(root.join(name)).map_err(failed)?;
-            fs::set_permissions(root.join(name), fs::Permissions::from_mode(mode)).map_err(failed)?;
-        }
-        self.copy(&root)?;
-        for (path, text, mode) in self.files {
-            let path = root.join(path.trim_start_matches('/'));
-            path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
-            fs::write(&path, text).map_err(failed)?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(*mode)).map_err(failed)?;
-        }
-        run(Command::new("ldconfig").arg("-r").arg(&root))?;
-        let layout = folder.display().to_string();
-        let image = format!("{layout}:{tag}");
-        if !folder.join("index.json").exists() {
-            run(Command::new("umoci").args(["init", "--layout", &layout]))?;
-        }
-        run(Command::new("umoci").args(["new", "--image", &image]))?;
-        run(Command::new("umoci").args(["insert", "--image", &image]).arg(&root).arg("/"))?;
-        run(Command::new("umoci").args(["config", "--image", &image]).args(self.config))?;
-        fs::remove_dir_all(&root).map_err(failed)
+        assemble(folder, tag, self.files, self.config, |root| self.copy(root))
     }
 
     /// Copies the files of all packages, with owners and modes.
@@ -140,4 +112,74 @@ impl Debian<'_> {
         }
         Ok(found)
     }
+}
+
+/// The content of a small image: single programs of this machine with their libraries, and BusyBox as shell and tools.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Programs<'a> {
+    /// The paths of the programs.
+    pub programs: &'a [&'a str],
+    /// Other files and directories of this machine.
+    pub data: &'a [&'a str],
+    /// As in [`Debian`].
+    pub files: &'a [(&'a str, &'a str, u32)],
+    /// As in [`Debian`].
+    pub config: &'a [&'a str],
+}
+
+impl Programs<'_> {
+    /// As [`Debian::build`].
+    ///
+    /// # Errors
+    /// A file is missing, or a tool fails.
+    pub fn build(&self, folder: &Path, tag: &str) -> Outcome {
+        assemble(folder, tag, self.files, self.config, |root| {
+            let linked = run(Command::new("ldd").args(self.programs))?;
+            let is_library = |word: &&str| word.starts_with('/') && !word.ends_with(':');
+            let mut paths: BTreeSet<&str> = linked.split_whitespace().filter(is_library).collect();
+            paths.extend(self.programs.iter().chain(self.data).chain(&["/bin/busybox"]));
+            let script = "root=$1; shift; mkdir \"$root/etc\"
+                for path; do mkdir -p \"$root${path%/*}\"; cp -RL \"$path\" \"$root$path\"; done
+                chmod -R a+rX \"$root\"; chroot \"$root\" /bin/busybox --install -s /bin";
+            run(Command::new("sh").args(["-ec", script, "copy"]).arg(root).args(paths)).map(drop)
+        })
+    }
+}
+
+/// Makes an image of what `copy` puts into a directory, and of `files`.
+fn assemble(
+    folder: &Path,
+    tag: &str,
+    files: &[(&str, &str, u32)],
+    config: &[&str],
+    copy: impl FnOnce(&Path) -> Outcome,
+) -> Outcome {
+    let root = folder.with_extension(format!("{tag}.root"));
+    let failed = |error| Failure::new(format!("make the files of {tag}"), error);
+    fs::create_dir_all(root.join("usr")).map_err(failed)?;
+    for name in MERGED {
+        fs::create_dir_all(root.join("usr").join(name)).map_err(failed)?;
+        symlink(format!("usr/{name}"), root.join(name)).map_err(failed)?;
+    }
+    for (name, mode) in [("tmp", 0o1777), ("run", 0o755), ("proc", 0o755), ("sys", 0o755), ("dev", 0o755)] {
+        fs::create_dir_all(root.join(name)).map_err(failed)?;
+        fs::set_permissions(root.join(name), fs::Permissions::from_mode(mode)).map_err(failed)?;
+    }
+    copy(&root)?;
+    for (path, text, mode) in files {
+        let path = root.join(path.trim_start_matches('/'));
+        path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
+        fs::write(&path, text).map_err(failed)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(*mode)).map_err(failed)?;
+    }
+    run(Command::new("ldconfig").arg("-r").arg(&root))?;
+    let layout = folder.display().to_string();
+    let image = format!("{layout}:{tag}");
+    if !folder.join("index.json").exists() {
+        run(Command::new("umoci").args(["init", "--layout", &layout]))?;
+    }
+    run(Command::new("umoci").args(["new", "--image", &image]))?;
+    run(Command::new("umoci").args(["insert", "--image", &image]).arg(&root).arg("/"))?;
+    run(Command::new("umoci").args(["config", "--image", &image]).args(config))?;
+    fs::remove_dir_all(&root).map_err(failed)
 }

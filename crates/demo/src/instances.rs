@@ -1,10 +1,9 @@
 //! Finds running instances in `/proc`, independent of Holdfast.
 
-use crate::{Outcome, Stamp, wait_for};
+use crate::{Outcome, Stamp, disk, wait_for};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ffi::CString,
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -99,8 +98,8 @@ fn of_the_runtime(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with("runc"))
 }
 
-/// Removes everything that the agents below `dir` have left on the host: processes, mounts, control groups, firewall rules and
-/// the runtime's state.
+/// Removes everything that the agents below `dir` have left on the host: processes, mounts, loop devices, control groups,
+/// firewall rules and the runtime's state.
 ///
 /// # Errors
 /// A process still runs after SIGKILL.
@@ -113,15 +112,21 @@ pub fn clear_host(dir: &Path) -> Outcome {
     }
     let mut agents = agent_ids(&victims);
     agents.extend(agents_below(dir).iter().filter(|agent| agent.is_dir()).map(|agent| id_of(agent)));
+    // A container that was being created may have lost its monitor, and keeps its volumes mounted.
+    let is_contained = |process: &Stamp| !agent_ids(&[*process]).is_disjoint(&agents);
+    let strays: Vec<Stamp> =
+        pids().into_iter().filter(|pid| of_the_runtime(*pid)).filter_map(Stamp::of).collect();
+    victims.extend(strays.into_iter().filter(is_contained));
     for victim in &victims {
         victim.kill(libc::SIGKILL);
     }
+    disk::thaw_below(dir);
     wait_for("instances to be gone", Duration::from_secs(10), || {
         victims.iter().all(|victim| !victim.runs()).then_some(())
     })?;
-    unmount_below(dir);
+    // First, because the agent's helpers have files open.
     agents.iter().for_each(|id| remove_state(id));
-    Ok(())
+    disk::release(|path| path.starts_with(dir) && path != dir)
 }
 
 /// The possible data directories of agents below `dir`.
@@ -165,6 +170,12 @@ fn remove_state(id: &str) {
     Command::new("nft").args(["delete", "table", "inet", &format!("holdfast-{id}")]).output().ok();
     let runtime = Path::new("/run/holdfast").join(id);
     end_helpers(&runtime);
+    // Containers that verify a backup have no monitor.
+    let one_offs = runtime.join("one-offs");
+    for entry in fs::read_dir(&one_offs).into_iter().flatten().flatten() {
+        let mut runc = Command::new("runc");
+        runc.arg("--root").arg(&one_offs).args(["delete", "--force"]).arg(entry.file_name()).output().ok();
+    }
     fs::remove_dir_all(&runtime).ok();
     let root = Path::new("/sys/fs/cgroup");
     let mut roots = vec![root.to_owned()];
@@ -197,16 +208,5 @@ fn end_helpers(runtime: &Path) {
             wait_for("a helper of the agent to end", Duration::from_secs(5), || (!is_ours()).then_some(()))
                 .ok();
         }
-    }
-}
-
-fn unmount_below(dir: &Path) {
-    let prefix = format!("{}/", dir.display());
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let below = mounts.lines().filter_map(|line| line.split(' ').nth(4)).filter(|at| at.starts_with(&prefix));
-    for at in below.collect::<Vec<_>>().into_iter().rev() {
-        let path = CString::new(at).expect("a path from the kernel has no zero byte");
-        // SAFETY: the path is a valid C string for the length of the call.
-        unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH) };
     }
 }

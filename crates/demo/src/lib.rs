@@ -18,7 +18,13 @@ pub use certificate::Authority;
 pub mod image;
 
 mod debian;
-pub use debian::Debian;
+pub use debian::{Debian, Programs};
+
+mod databases;
+pub use databases::{Database, Numbers, Session, now_ms};
+
+mod disk;
+pub use disk::Disk;
 
 mod fingerprint;
 pub use fingerprint::fingerprint;
@@ -50,7 +56,7 @@ pub use platform::{Cli, Platform, Role};
 pub mod net;
 
 mod hosts;
-pub use hosts::{Hosts, Site, Traffic};
+pub use hosts::{Hosts, Site, Traffic, VolumeSite};
 
 mod instances;
 pub use instances::{Running, clear_host, table_of};

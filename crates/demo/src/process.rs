@@ -88,6 +88,17 @@ impl Stamp {
         started(self.pid) == Some(self.started)
     }
 
+    /// Its CPU time so far, in the kernel too. `/proc` counts in hundredths of a second.
+    ///
+    /// # Panics
+    /// It has ended.
+    pub fn cpu_time(self) -> Duration {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok().filter(|_| self.runs());
+        let stat = stat.expect("it runs");
+        let ticks = stat.rsplit(") ").next().expect("fields").split(' ').skip(11).take(2);
+        Duration::from_millis(ticks.map(|ticks| ticks.parse::<u64>().expect("a number") * 10).sum())
+    }
+
     /// Sends a signal if this process still runs.
     pub fn kill(self, signal: i32) {
         if self.runs() {

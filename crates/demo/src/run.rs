@@ -7,6 +7,7 @@
 mod many_hosts;
 mod scenario;
 mod summary;
+mod volumes;
 
 use demo::{Failure, Outcome, Stamp, clear_host, interrupt_on_signals};
 use scenario::Scenario;
@@ -52,7 +53,7 @@ fn run(keep: bool) -> Outcome<Vec<String>> {
     clear(&dir)?;
     let outage = std::env::var("DEMO_OUTAGE_S").ok().and_then(|text| text.parse().ok()).unwrap_or(OUTAGE_S);
     let mut scenario = Scenario::prepare(&binary, &dir, Duration::from_secs(outage.max(OUTAGE_S)))?;
-    let result = scenario.run();
+    let result = scenario.run().and_then(|()| volumes::run(&binary, &dir, &mut scenario.summary));
     scenario.summary.finish(&dir, start.elapsed())?;
     if let Err(failure) = result {
         scenario.platform.stop()?;

@@ -50,6 +50,12 @@ pub struct Summary {
     /// With several hosts: milliseconds from the death of one until all replicas answer through each edge.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full_strength_ms: Option<u64>,
+    /// Milliseconds without PostgreSQL in its redeploy, as Holdfast tells them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handover_ms: Option<u64>,
+    /// Acknowledged numbers that the restore has lost, all from the time that its explanation named.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub numbers_lost: Option<usize>,
     /// Whether every view was the same after it was rebuilt from the log.
     pub fingerprints_equal: bool,
     /// The duration of the run in seconds, without the build.
@@ -142,10 +148,14 @@ impl Summary {
             ("a published value in every running instance", self.config_seen_ms),
             ("a host is ready after join", self.join_ms),
             ("full strength after the death of a host", self.full_strength_ms),
+            ("gap in the redeploy of PostgreSQL", self.handover_ms),
         ] {
             if let Some(ms) = ms {
                 println!("{what:<44} {ms} ms");
             }
+        }
+        if let Some(lost) = self.numbers_lost {
+            println!("numbers lost with a host, as explained       {lost}");
         }
         println!("rebuilt views equal                          {}", self.fingerprints_equal);
         println!("total                                        {:.1} s", total.as_secs_f64());

@@ -15,8 +15,11 @@ pub use cuts::Traffic;
 mod site;
 pub use site::Site;
 
+mod volumes;
+pub use volumes::VolumeSite;
+
 use crate::{
-    Answer, Cli, Failure, Outcome, Process, Running, Stamp, Target, clear_host, get_blocking,
+    Answer, Cli, Disk, Failure, Outcome, Process, Running, Stamp, Target, clear_host, get_blocking,
     net::{Host, Net, Way},
     wait_for,
 };
@@ -50,6 +53,7 @@ struct Machine {
     flags: Vec<String>,
     process: Option<Process>,
     is_off: bool,
+    disk: Option<Disk>,
 }
 
 impl Hosts {
@@ -69,6 +73,20 @@ impl Hosts {
     /// Adds flags to all later starts of a host: those of `up` on host 0, those of `join` on the others.
     pub fn add_flags(&mut self, at: usize, flags: &[&str]) {
         self.machines[at].flags.extend(flags.iter().map(ToString::to_string));
+    }
+
+    /// Puts the data directory of a host on a disk of its own, before its first start.
+    pub fn add_disk(&mut self, at: usize, mebibytes: u64) -> Outcome {
+        self.machines[at].disk = Some(Disk::new(&self.data(at), mebibytes)?);
+        Ok(())
+    }
+
+    /// The disk of a host.
+    ///
+    /// # Panics
+    /// It has none of its own.
+    pub fn disk(&self, at: usize) -> &Disk {
+        self.machines[at].disk.as_ref().expect("a disk was added")
     }
 
     /// Starts all hosts, and waits until the server has heard from each.
@@ -111,12 +129,15 @@ impl Hosts {
         })
     }
 
-    /// Cuts the power of a host: it drops all packets, and all its processes and containers are killed. Its files stay.
+    /// Cuts the power of a host: it drops all packets, and all its processes and containers are killed. Its files stay;
+    /// on a disk of its own, only what was synced.
     pub fn kill(&mut self, at: usize) -> Outcome {
         // Silent first, so that no peer sees a connection close.
         self.host(at).cut(Way::Both);
         self.machines[at].is_off = true;
-        self.clear(at)
+        self.machines[at].disk.as_ref().map_or(Ok(()), Disk::cut_power)?;
+        self.clear(at)?;
+        self.machines[at].disk.as_ref().map_or(Ok(()), Disk::boot)
     }
 
     /// Cuts the power of all hosts at the same time.
@@ -252,6 +273,7 @@ impl Hosts {
     /// Removes everything of a host except its files.
     fn clear(&mut self, at: usize) -> Outcome {
         let links = self.host(at).shell("ip -brief link").unwrap_or_default();
+        crate::disk::thaw_below(&self.data(at));
         // The roles first, so that none restarts anything. Monitors later, because containers are found through them.
         let is_monitor = |process: &Stamp| {
             fs::read_to_string(format!("/proc/{}/comm", process.pid))

@@ -1,0 +1,166 @@
+//! Debian's PostgreSQL, MariaDB and SQLite as apps with a volume: their images, manifests and clients.
+
+mod numbers;
+pub use numbers::{Numbers, now_ms};
+
+mod session;
+pub use session::Session;
+
+use crate::{Outcome, Programs};
+use std::path::Path;
+
+/// The programs of PostgreSQL.
+const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
+
+// Each script creates its database at the first start. Logs and caches are small, so that small volumes do.
+
+const POSTGRES: &str = r#"#!/bin/sh
+set -e
+[ "$RELEASE" != broken ]
+if [ ! -s "$PGDATA/PG_VERSION" ]; then
+    initdb --auth trust --no-locale --wal-segsize 1 --no-sync >/dev/null
+    echo "host all all all trust" >>"$PGDATA/pg_hba.conf"
+    sync -f "$PGDATA"
+fi
+exec postgres -c listen_addresses='*' -c unix_socket_directories=/tmp -c shared_buffers=16MB \
+    -c min_wal_size=4MB -c max_wal_size=16MB -c recovery_init_sync_method=syncfs
+"#;
+
+const MARIADB: &str = r#"#!/bin/sh
+set -e
+[ "$RELEASE" != broken ]
+set -- --datadir=/var/lib/mysql --innodb-log-file-size=4M --innodb-buffer-pool-size=16M \
+    --innodb-temp-data-file-path=ibtmp1:4M:autoextend --aria-pagecache-buffer-size=4M --key-buffer-size=1M
+if [ ! -d /var/lib/mysql/numbers ]; then
+    mkdir /var/lib/mysql/numbers
+    sync -f /var/lib/mysql
+fi
+exec mariadbd --no-defaults "$@" --skip-grant-tables --skip-name-resolve --socket=/tmp/socket --pid-file=/tmp/pid
+"#;
+
+/// Each connection gets SQLite's shell.
+const SQLITE: &str = r#"#!/bin/sh
+set -e
+[ "$RELEASE" != broken ]
+sqlite3 /data/numbers.db 'pragma journal_mode = wal' >/dev/null
+exec nc -ll -p 5000 -e sqlite3 -batch -bail -cmd '.timeout 10000' -cmd 'pragma synchronous = full' /data/numbers.db
+"#;
+
+/// A database. Its app has its name, the process `db`, and the volume `data`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Database {
+    /// PostgreSQL 15.
+    Postgres,
+    /// MariaDB with InnoDB.
+    Mariadb,
+    /// SQLite with a write-ahead log.
+    Sqlite,
+}
+
+impl Database {
+    /// The name of its app, and the tag of its image.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Postgres => "postgres",
+            Self::Mariadb => "mariadb",
+            Self::Sqlite => "sqlite",
+        }
+    }
+
+    /// The port that it listens on.
+    pub const fn port(self) -> u16 {
+        match self {
+            Self::Postgres => 5432,
+            Self::Mariadb => 3306,
+            Self::Sqlite => 5000,
+        }
+    }
+
+    /// The port of its TCP route.
+    pub const fn route(self) -> u16 {
+        self.port() + 10_000
+    }
+
+    /// The directory with its data.
+    pub const fn path(self) -> &'static str {
+        match self {
+            Self::Postgres => "/var/lib/postgresql/data",
+            Self::Mariadb => "/var/lib/mysql",
+            Self::Sqlite => "/data",
+        }
+    }
+
+    /// Adds its image to an OCI layout.
+    pub fn build(self, layout: &Path) -> Outcome {
+        let postgres =
+            ["postgres", "initdb", "psql", "pg_controldata"].map(|at| format!("{POSTGRES_BIN}/{at}"));
+        let postgres_path = format!("PATH={POSTGRES_BIN}:/usr/bin");
+        let (programs, data, script, config): (Vec<&str>, &[&str], _, &[&str]) = match self {
+            Self::Postgres => (
+                postgres.iter().map(String::as_str).collect(),
+                &[
+                    "/usr/share/postgresql/15",
+                    "/usr/lib/postgresql/15/lib/plpgsql.so",
+                    "/usr/lib/postgresql/15/lib/dict_snowball.so",
+                    "/usr/share/zoneinfo/Etc",
+                ],
+                POSTGRES,
+                &[
+                    "--config.user=postgres",
+                    "--config.stopsignal=SIGINT",
+                    "--config.env=PGDATA=/var/lib/postgresql/data",
+                    "--config.env=PGHOST=/tmp",
+                    "--config.env",
+                    &postgres_path,
+                ],
+            ),
+            Self::Mariadb => (
+                vec!["/usr/sbin/mariadbd"],
+                &["/usr/share/mysql/english", "/usr/share/mysql/charsets"],
+                MARIADB,
+                &["--config.user=mysql"],
+            ),
+            Self::Sqlite => (vec!["/usr/bin/sqlite3"], &[], SQLITE, &["--config.user=1000:1000"]),
+        };
+        let users = "root:x:0:0::/:/bin/sh\npostgres:x:70:70::/:/bin/sh\nmysql:x:71:71::/:/bin/sh\n";
+        let files = [
+            ("/entry.sh", script, 0o755),
+            ("/etc/passwd", users, 0o644),
+            ("/etc/group", "root:x:0:\npostgres:x:70:\nmysql:x:71:\n", 0o644),
+        ];
+        let config = [config, &["--config.cmd=/entry.sh"]].concat();
+        Programs { programs: &programs, data, files: &files, config: &config }.build(layout, self.name())
+    }
+
+    /// Its manifest, with the route at `listen`. The release `broken` exits at its start. Nodes with the label `db=yes` are
+    /// preferred. The text ends in the table of the volume, so more of its keys can be appended.
+    pub fn manifest(self, layout: &Path, listen: u16, release: &str) -> String {
+        let (name, layout, port, path) = (self.name(), layout.display(), self.port(), self.path());
+        let size = if self == Self::Sqlite { "32Mi" } else { "128Mi" };
+        format!(
+            r#"schema = 1
+app = "{name}"
+image.ref = "oci:{layout}:{name}"
+deploy.stable = "200ms"
+
+[processes.db]
+memory = "256Mi"
+ports = [{{ name = "sql", port = {port} }}]
+env.RELEASE = "{release}"
+placement.prefer.db = "yes"
+
+[[routes]]
+mode = "tcp"
+listen = {listen}
+process = "db"
+port = "sql"
+
+[[volumes]]
+name = "data"
+process = "db"
+path = "{path}"
+size = "{size}"
+"#
+        )
+    }
+}

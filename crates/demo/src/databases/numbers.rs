@@ -1,0 +1,146 @@
+//! A client that writes 1, 2, 3, … into a database, and remembers when each number was acknowledged.
+
+use super::{Database, Session};
+use crate::{Failure, Outcome, Tally, net::Host, wait_for};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+/// The pause between two numbers.
+const PAUSE: Duration = Duration::from_millis(15);
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_millis(100);
+/// How long a database may take to answer again.
+const SOON: Duration = Duration::from_secs(60);
+
+/// The client. It connects again after each failure, never repeats a number, and stops when it is dropped.
+pub struct Numbers {
+    database: Database,
+    shared: Arc<Shared>,
+    writer: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    host: Mutex<Host>,
+    is_stopped: AtomicBool,
+    /// When each number was acknowledged, as in [`now_ms`].
+    acknowledged: Mutex<BTreeMap<u64, u64>>,
+    tally: Mutex<Tally>,
+}
+
+impl Shared {
+    fn open(&self, database: Database) -> Outcome<Session> {
+        Session::open(database, &self.host.lock())
+    }
+}
+
+/// Milliseconds since 1970, like the times that Holdfast prints as JSON.
+pub fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+impl Numbers {
+    /// Creates the table through the route on `host`, and returns when the first numbers are written.
+    pub fn start(database: Database, host: &Host) -> Outcome<Self> {
+        let (is_stopped, acknowledged, tally) = Default::default();
+        let shared = Arc::new(Shared { host: Mutex::new(host.clone()), is_stopped, acknowledged, tally });
+        let mut numbers = Self { database, shared: Arc::clone(&shared), writer: None };
+        numbers.ask("create table if not exists numbers (n bigint primary key, filler text)")?;
+        numbers.writer = Some(thread::spawn(move || write(database, &shared)));
+        numbers.wait_written(10)?;
+        Ok(numbers)
+    }
+
+    /// Connects on `host` from now on. A host that has rebooted is a new one.
+    pub fn follow(&self, host: &Host) {
+        *self.shared.host.lock() = host.clone();
+    }
+
+    /// Runs a statement on a new connection, again until it succeeds.
+    pub fn ask(&self, statement: &str) -> Outcome<Vec<String>> {
+        let mut last = String::new();
+        let rows = wait_for(&format!("{} to answer {statement}", self.database.name()), SOON, || {
+            let rows = self.shared.open(self.database).and_then(|mut open| open.ask(statement));
+            rows.map_err(|failure| last = failure.0).inspect_err(|()| thread::sleep(RETRY)).ok()
+        });
+        rows.map_err(|failure| Failure::new(failure, last))
+    }
+
+    /// Waits until `count` more numbers are acknowledged.
+    pub fn wait_written(&self, count: usize) -> Outcome {
+        let written = || self.shared.acknowledged.lock().len();
+        let wanted = written() + count;
+        let what = format!("{} to take {count} numbers", self.database.name());
+        let waited = wait_for(&what, SOON, || (written() >= wanted).then_some(()));
+        waited.map_err(|failure| Failure(format!("{failure}: {:?}", self.shared.tally.lock().reasons)))
+    }
+
+    /// The writes since the last call.
+    pub fn take(&self) -> Tally {
+        std::mem::take(&mut self.shared.tally.lock())
+    }
+
+    /// Checks that the database has every number that was acknowledged. Returns how many these are.
+    pub fn check(&self) -> Outcome<usize> {
+        self.check_restored(u64::MAX, u64::MAX)?;
+        Ok(self.shared.acknowledged.lock().len())
+    }
+
+    /// Checks that only numbers are missing that were acknowledged between these times, and forgets them. Returns how many.
+    pub fn check_restored(&self, from_ms: u64, to_ms: u64) -> Outcome<usize> {
+        let mut missing = self.shared.acknowledged.lock().clone();
+        let rows = self.ask("select n from numbers")?;
+        let found: BTreeSet<u64> = rows.iter().filter_map(|row| row.parse().ok()).collect();
+        missing.retain(|number, _| !found.contains(number));
+        let mut lost = missing.iter().filter(|(_, at)| !(from_ms..=to_ms).contains(at));
+        if let Some((number, at)) = lost.next() {
+            return Err(Failure(format!(
+                "{} has lost {number}, acknowledged at {at}, and {} more; only {from_ms} to {to_ms} may be lost",
+                self.database.name(),
+                lost.count()
+            )));
+        }
+        self.shared.acknowledged.lock().retain(|number, _| !missing.contains_key(number));
+        Ok(missing.len())
+    }
+}
+
+impl Drop for Numbers {
+    fn drop(&mut self) {
+        self.shared.is_stopped.store(true, SeqCst);
+        self.writer.take().map(JoinHandle::join);
+    }
+}
+
+fn write(database: Database, shared: &Shared) {
+    let mut session = None;
+    for number in (1..).take_while(|_| !shared.is_stopped.load(SeqCst)) {
+        let began = Instant::now();
+        let open = session.take().map_or_else(|| shared.open(database), Ok);
+        let statement = format!("insert into numbers values ({number}, '{number:0>100}')");
+        let written = open.and_then(|mut open| open.ask(&statement).map(|_| open));
+        let mut tally = shared.tally.lock();
+        tally.requests += 1;
+        match written {
+            Ok(open) => {
+                shared.acknowledged.lock().insert(number, now_ms());
+                tally.slowest = tally.slowest.max(began.elapsed());
+                session = Some(open);
+            }
+            Err(failure) => {
+                tally.failed += 1;
+                tally.failed_at.push(began);
+                *tally.reasons.entry(failure.0).or_default() += 1;
+            }
+        }
+        drop(tally);
+        thread::sleep(if session.is_some() { PAUSE } else { RETRY });
+    }
+}

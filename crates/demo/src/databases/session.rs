@@ -1,0 +1,71 @@
+//! A connection to a database, through its own command line client.
+
+use super::{Database, POSTGRES_BIN};
+use crate::{Failure, Outcome, net::Host};
+use std::{
+    io::{BufRead as _, BufReader, Write as _},
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+/// How long a statement may take.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// The line that follows the rows of a statement that succeeded. Each client ends at the first error.
+const DONE: &str = "done";
+
+/// One connection. Its client is killed when it is dropped.
+pub struct Session {
+    client: Child,
+    stream: BufReader<UnixStream>,
+}
+
+impl Session {
+    /// Starts a client on `host` for the database's route on that host. It ends with the calling thread.
+    pub fn open(database: Database, host: &Host) -> Outcome<Self> {
+        let (address, port) = (host.address().to_string(), database.route().to_string());
+        let (program, arguments): (_, &[&str]) = match database {
+            Database::Postgres => (
+                &*format!("{POSTGRES_BIN}/psql"),
+                &["-XqAt", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-h", &address, "-p", &port],
+            ),
+            Database::Mariadb => (
+                "mariadb",
+                &["--no-defaults", "-BNn", "--skip-reconnect", "-h", &address, "-P", &port, "numbers"],
+            ),
+            Database::Sqlite => ("busybox", &["nc", &address, &port]),
+        };
+        let mut command = Command::new(program);
+        host.place(command.args(arguments));
+        Self::start(command).map_err(|error| Failure::new(format!("start {program}"), error))
+    }
+
+    fn start(mut command: Command) -> std::io::Result<Self> {
+        let (ours, theirs) = UnixStream::pair()?;
+        ours.set_read_timeout(Some(PATIENCE))?;
+        let end = || theirs.try_clone().map(|end| Stdio::from(OwnedFd::from(end)));
+        let client = command.stdin(end()?).stdout(end()?).stderr(end()?).spawn()?;
+        Ok(Self { client, stream: BufReader::new(ours) })
+    }
+
+    /// Runs a statement and returns its rows. When this succeeds, the database has acknowledged it.
+    pub fn ask(&mut self, statement: &str) -> Outcome<Vec<String>> {
+        let sent = self.stream.get_mut().write_all(format!("{statement};\nselect '{DONE}';\n").as_bytes());
+        sent.map_err(|_| Failure("the connection has ended".into()))?;
+        let mut rows = Vec::new();
+        for line in (&mut self.stream).lines().map_while(Result::ok) {
+            if line == DONE {
+                return Ok(rows);
+            }
+            rows.push(line);
+        }
+        Err(Failure(rows.into_iter().next().unwrap_or_else(|| "no answer".into())))
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.client.kill().ok();
+        self.client.wait().ok();
+    }
+}

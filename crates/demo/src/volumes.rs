@@ -1,0 +1,142 @@
+//! The demo's chapter on volumes: PostgreSQL on `h1`, and a client that writes numbers through the edge on `h0`.
+
+use crate::{
+    scenario::{indent, say},
+    summary::Summary,
+};
+use demo::{Database, Failure, Numbers, Outcome, Traffic, VolumeSite, net::Way};
+use std::path::Path;
+
+const DATABASE: Database = Database::Postgres;
+const APP: &str = DATABASE.name();
+/// Numbers that are written after each change, before the check.
+const AFTERWARDS: usize = 100;
+
+struct Chapter<'a> {
+    numbers: Numbers,
+    site: VolumeSite,
+    summary: &'a mut Summary,
+}
+
+/// Runs all phases on two hosts of their own.
+pub fn run(binary: &Path, dir: &Path, summary: &mut Summary) -> Outcome {
+    say("volumes: two hosts with disks of their own; PostgreSQL on h1, and a client that writes numbers");
+    let site = VolumeSite::start(binary, dir, 2)?;
+    let numbers = site.deploy(DATABASE)?;
+    let mut chapter = Chapter { numbers, site, summary };
+    chapter.show(&["list"])?;
+    chapter.record("volume: PostgreSQL takes numbers", "nothing is being done to it")?;
+    chapter.redeploy()?;
+    chapter.kill()?;
+    chapter.cut_power()?;
+    chapter.back_up()?;
+    let old = chapter.lose_host()?;
+    chapter.bring_back(&old)
+}
+
+impl Chapter<'_> {
+    fn show(&self, arguments: &[&str]) -> Outcome {
+        println!("   $ holdfast volumes {}", arguments.join(" "));
+        println!("{}", indent(&self.site.volumes(APP, arguments)?.executed()?.stdout));
+        Ok(())
+    }
+
+    fn check(&self) -> Outcome {
+        self.numbers.wait_written(AFTERWARDS)?;
+        println!("   all {} numbers that were acknowledged are there", self.numbers.check()?);
+        Ok(())
+    }
+
+    /// Ends a phase in which no write may fail.
+    fn record(&mut self, name: &str, why: &str) -> Outcome {
+        self.check()?;
+        self.summary.add(name, &self.numbers.take(), 0, why.to_owned());
+        Ok(())
+    }
+
+    /// Ends a phase in which the database was away.
+    fn record_outage(&mut self, name: &str, why: &str) -> Outcome {
+        self.check()?;
+        let tally = self.numbers.take();
+        self.summary.add(name, &tally, tally.failed, format!("{why}; writes may fail, but not get lost"));
+        Ok(())
+    }
+
+    /// Checks that PostgreSQL runs once, on this host.
+    fn runs_on(&self, at: usize) -> Outcome {
+        let hosts: Vec<usize> = self.site.running(APP).into_iter().map(|(at, _)| at).collect();
+        match hosts == [at] {
+            true => Ok(()),
+            false => Err(Failure(format!("PostgreSQL should run on host {at} alone, and runs on {hosts:?}"))),
+        }
+    }
+
+    fn redeploy(&mut self) -> Outcome {
+        say("redeploy: the old instance stops, and hands the volume to the new one");
+        let applied = self.site.hosts.apply(&self.site.manifest(DATABASE, "2"), &[])?.executed()?;
+        println!("{}", indent(&applied.stdout));
+        let gap = self.site.gap_ms(APP)?;
+        println!("   the gap was {gap} ms");
+        self.summary.handover_ms = Some(gap);
+        self.record_outage("volume: redeploy", "one writer at a time")?;
+        self.runs_on(1)
+    }
+
+    fn kill(&mut self) -> Outcome {
+        say("SIGKILL of all processes of PostgreSQL");
+        self.site.kill(APP)?;
+        self.record_outage("volume: SIGKILL", "it is restarted")
+    }
+
+    fn cut_power(&mut self) -> Outcome {
+        say("power cut of h1: its disk loses all that was not synced; then it boots");
+        self.site.hosts.kill(1)?;
+        self.site.hosts.start(1)?;
+        self.record_outage("volume: power cut", "the host was off")
+    }
+
+    fn back_up(&mut self) -> Outcome {
+        say("a snapshot, while the client writes");
+        self.site.wait_state(APP, "data", "in_use")?;
+        self.show(&["snapshot", "data"])?;
+        self.record("volume: snapshot", "writers wait for a moment")?;
+        say("a backup, and its proof: it is restored aside and checked");
+        self.show(&["backup", "data"])?;
+        self.show(&["verify", "data"])?;
+        self.show(&["show", "data"])?;
+        self.record("volume: backup and its proof", "both read a snapshot")
+    }
+
+    /// Returns the id of the old volume.
+    fn lose_host(&mut self) -> Outcome<String> {
+        say("h1 is lost; PostgreSQL is not started elsewhere until a person confirms what is lost");
+        self.site.hosts.kill(1)?;
+        let old = self.site.wait_state(APP, "data", "node_lost")?;
+        self.show(&["list"])?;
+        if !self.site.running(APP).is_empty() {
+            return Err(Failure("PostgreSQL was started without its volume".into()));
+        }
+        self.show(&["restore", "data", "--to", "h0", "--explain"])?;
+        let explained = self.site.restore(APP, &["--to", "h0", "--reason", "h1 is gone"])?;
+        let (from, to) = VolumeSite::named_loss(&explained)?;
+        let lost = self.numbers.check_restored(from, to)?;
+        println!("   confirmed; {lost} numbers are lost, all from the time that the explanation named");
+        self.summary.numbers_lost = Some(lost);
+        self.record_outage("volume: host lost, restored elsewhere", "until the restore was confirmed")?;
+        self.runs_on(0)?;
+        Ok(old["id"].as_str().unwrap_or_default().to_owned())
+    }
+
+    fn bring_back(&mut self, old: &str) -> Outcome {
+        say("h1 returns with its old plan, at first without reaching the server");
+        self.site.hosts.cut(1, Traffic::Control, Way::Both);
+        self.site.hosts.start(1)?;
+        self.site.hosts.wait("its old instance to start", || self.site.hosts.running(1).pop())?;
+        self.check()?;
+        self.site.hosts.heal();
+        self.site.hosts.wait("its old instance to stop", || self.runs_on(0).ok())?;
+        self.site.wait_state(APP, old, "fenced")?;
+        self.show(&["list"])?;
+        self.record("volume: the old host returns, fenced", "no edge routes to the old copy")
+    }
+}
