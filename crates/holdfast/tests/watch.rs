@@ -213,7 +213,7 @@ fn the_dashboard_is_one_and_each_of_its_expressions_parses() {
             assert_eq!(panel["datasource"]["uid"], "${datasource}", "any data source can be chosen: {panel}");
         }
     }
-    assert_eq!(rows, ["Overview", "Cluster", "Edges", "Agents"]);
+    assert_eq!(rows, ["Overview", "Cluster", "Edges", "Agents", "Volumes"]);
     // As rules, so that the parser of Prometheus reads them.
     let mut rules = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
     for (nth, (_, expr)) in expressions().iter().enumerate() {

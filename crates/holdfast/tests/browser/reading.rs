@@ -8,13 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const PAGES: [&str; 14] = [
+pub const PAGES: [&str; 15] = [
     "/",
     "/apps",
     "/config",
     "/changes",
     "/routes",
     "/certificates",
+    "/volumes",
     "/nodes",
     "/cluster",
     "/events",

@@ -54,6 +54,7 @@ pub async fn lives(agent: NodeClient) {
             draining: Vec::new(),
             ports: Default::default(),
             images: None,
+            volumes: None,
         };
         let _again_soon = agent.renew(&lease).await;
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -6,6 +6,7 @@
 //! counts what was sent. Afterwards the log must show that each request ran completely and once, or not at all.
 
 mod clients;
+mod copies;
 mod cut;
 mod layouts;
 mod logs;

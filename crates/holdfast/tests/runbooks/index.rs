@@ -27,6 +27,9 @@ fn every_page_is_walked() {
         "../hosts/edges.rs",
         "../hosts/host_loss.rs",
         "../hosts/partitions.rs",
+        "../volumes/damage.rs",
+        "../volumes/full.rs",
+        "../volumes/host_loss.rs",
     ];
     let folder_here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/runbooks");
     let code: String = walks.map(|name| fs::read_to_string(folder_here.join(name)).expect("a walk")).concat();

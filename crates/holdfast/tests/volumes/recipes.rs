@@ -1,0 +1,163 @@
+//! The volumes of `docs/apps.md`, as they stand there: each `verify` command passes for a backup of a running database, and
+//! fails when data is missing from it.
+
+use crate::scene::{Scene, assert_refused};
+use demo::{Outcome, Programs};
+use std::{fs, path::Path};
+
+/// An image in the manner of the official ones, and what happens to its data.
+struct Recipe {
+    /// The start of its heading.
+    title: &'static str,
+    programs: &'static [&'static str],
+    data: &'static [&'static str],
+    config: &'static [&'static str],
+    /// Starts the database in the background and writes to it.
+    start: &'static str,
+    damage: &'static str,
+    /// What the database says of that damage.
+    complaint: &'static str,
+}
+
+const POSTGRES: Recipe = Recipe {
+    title: "PostgreSQL",
+    programs: &[
+        "/usr/bin/setpriv",
+        "/usr/lib/postgresql/15/bin/initdb",
+        "/usr/lib/postgresql/15/bin/pg_ctl",
+        "/usr/lib/postgresql/15/bin/pg_dump",
+        "/usr/lib/postgresql/15/bin/pg_dumpall",
+        "/usr/lib/postgresql/15/bin/postgres",
+        "/usr/lib/postgresql/15/bin/psql",
+    ],
+    data: &[
+        "/usr/share/postgresql/15",
+        "/usr/lib/postgresql/15/lib/plpgsql.so",
+        "/usr/lib/postgresql/15/lib/dict_snowball.so",
+        "/usr/share/zoneinfo/Etc",
+    ],
+    config: &[
+        "--config.env=PGDATA=/var/lib/postgresql/data",
+        "--config.env=PATH=/usr/lib/postgresql/15/bin:/usr/bin",
+        "--config.env=PGHOST=/tmp",
+    ],
+    start: r#"as="/usr/bin/setpriv --reuid=postgres --regid=postgres --clear-groups"
+        chown postgres: "$PGDATA"
+        $as initdb --auth trust --no-locale --no-sync --wal-segsize 1
+        echo "unix_socket_directories = '/tmp'" >>"$PGDATA/postgresql.conf"
+        $as pg_ctl start
+        $as psql -c 'create table t as select generate_series(1, 1000)' -c checkpoint
+        $as psql -Atc "select pg_relation_filepath('t')" >"$PGDATA/table""#,
+    damage: r#"rm "$PGDATA/$(cat "$PGDATA/table")""#,
+    complaint: "could not open file",
+};
+
+const MARIADB: Recipe = Recipe {
+    title: "MariaDB",
+    programs: &[
+        "/usr/sbin/mariadbd",
+        "/usr/bin/mariadb",
+        "/usr/bin/mariadb-admin",
+        "/usr/bin/mariadb-dump",
+        "/usr/bin/my_print_defaults",
+    ],
+    data: &["/usr/bin/mariadb-install-db", "/usr/share/mysql"],
+    config: &[],
+    start: "chown mysql: /var/lib/mysql
+        mariadb-install-db --user=mysql --force --skip-test-db
+        for table in t u; do
+            mariadbd --user=mysql &
+            until mariadb-admin --silent ping; do kill -0 $!; sleep 0.1; done
+            mariadb -e \"create database if not exists d; use d; create table $table as select * from seq_1_to_1000\"
+            # Recovery could make the table again from the redo log.
+            [ $table = u ] || { mariadb-admin shutdown; wait; }
+        done",
+    damage: "rm /var/lib/mysql/d/t.ibd",
+    complaint: "t.ibd",
+};
+
+const REDIS: Recipe = Recipe {
+    title: "Redis",
+    programs: &["/usr/bin/redis-server", "/usr/bin/redis-cli"],
+    data: &[],
+    config: &[],
+    start: "redis-server --dir /data --appendonly yes &
+        until redis-cli -e set key value; do kill -0 $!; sleep 0.1; done",
+    damage: "rm /data/appendonlydir/*.incr.aof",
+    complaint: "AOF file",
+};
+
+const SQLITE: Recipe = Recipe {
+    title: "SQLite",
+    programs: &["/usr/bin/sqlite3"],
+    data: &[],
+    config: &["--config.user=1000:1000"],
+    start: "sqlite3 /data/app.db 'pragma journal_mode = wal; create table t as select * from generate_series(1, 9000)'",
+    damage: "dd if=/dev/zero of=/data/app.db bs=4096 seek=5 count=1 conv=notrunc",
+    complaint: "malformed",
+};
+
+const MY_CNF: &str = "[client-server]\nsocket = /tmp/socket\n[mariadbd]\ndatadir = /var/lib/mysql\n\
+                      pid-file = /tmp/pid\ninnodb-log-file-size = 4M\n";
+
+/// The manifest of an app that runs this script, with the guide's volume.
+fn manifest(recipe: &Recipe, app: &str, layout: &Path, script: &str) -> String {
+    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/apps.md");
+    let guide = fs::read_to_string(guide).expect("the guide is there");
+    let (_, section) = guide.split_once(&format!("### {} volume\n", recipe.title)).expect("its heading");
+    let volume =
+        section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("its block");
+    let process = volume.lines().find_map(|line| line.strip_prefix("process = ")).expect("its process");
+    let smaller = |line| if str::starts_with(line, "size = ") { "size = \"192Mi\"" } else { line };
+    let (layout, volume) = (layout.display(), volume.lines().map(smaller).collect::<Vec<_>>().join("\n"));
+    format!(
+        r#"schema = 1
+app = "{app}"
+image.ref = "oci:{layout}:{app}"
+deploy.stable = "200ms"
+
+[processes.{process}]
+memory = "512Mi"
+command = ["sh", "-ec", '''{script}
+touch /tmp/ready; exec sleep 1000''']
+health = {{ type = "exec", command = ["cat", "/tmp/ready"], grace = "120s" }}
+
+{volume}
+"#
+    )
+}
+
+fn proves_good_data_only(scene: &Scene, recipe: &Recipe) -> Outcome {
+    let (app, layout) = (recipe.title.to_lowercase(), scene.layout());
+    let files = [
+        (
+            "/etc/passwd",
+            "root:x:0:0::/:/bin/sh\npostgres:x:70:70::/:/bin/sh\nmysql:x:71:71::/:/bin/sh\n",
+            0o644,
+        ),
+        ("/etc/group", "root:x:0:\npostgres:x:70:\nmysql:x:71:\n", 0o644),
+        ("/etc/mysql/my.cnf", MY_CNF, 0o644),
+    ];
+    Programs { programs: recipe.programs, data: recipe.data, files: &files, config: recipe.config }
+        .build(&layout, &app)?;
+    let deploy = |script| scene.hosts.apply(&manifest(recipe, &app, &layout, script), &[])?.executed();
+    deploy(recipe.start).inspect_err(|_| eprintln!("{}", scene.report(&app)))?;
+    let good = scene.proven_backup(&app)?;
+    assert_eq!(good["proof"]["with_command"], true, "{good}");
+    deploy(recipe.damage)?;
+    scene.backup(&app)?;
+    assert_refused(&scene.volumes(&app, &["verify", "data"])?, &["is bad", recipe.complaint]);
+    Ok(())
+}
+
+#[test]
+fn recipes_of_sqlite_redis_and_postgres() -> Outcome {
+    let scene = Scene::new(1)?;
+    [SQLITE, REDIS, POSTGRES].iter().try_for_each(|recipe| proves_good_data_only(&scene, recipe))
+}
+
+#[test]
+#[ignore = "a long run"]
+fn recipe_of_mariadb() -> Outcome {
+    proves_good_data_only(&Scene::new(1)?, &MARIADB)
+}
