@@ -123,11 +123,9 @@ impl Proxy {
         fs::read_to_string(format!("/proc/{}/{file}", self.process.pid())).expect("it runs")
     }
 
-    /// Its CPU time so far, in the kernel too. `/proc` counts in hundredths of a second.
+    /// Its CPU time so far, in the kernel too.
     pub fn cpu_micros(&self) -> f64 {
-        let stat = self.proc("stat");
-        let ticks = stat.rsplit(") ").next().expect("fields").split(' ').skip(11).take(2);
-        ticks.map(|ticks| ticks.parse::<f64>().expect("a number") * 10_000.0).sum()
+        Stamp::of(self.process.pid()).expect("it runs").cpu_time().as_micros() as f64
     }
 
     /// The memory that it has written to: without the pages of its program, which all roles share.

@@ -1,0 +1,129 @@
+//! How long PostgreSQL with a volume takes no connections in a redeploy: from the last one that the old instance took
+//! through the edge to the first that the new one took. Podman does the same beside it with `podman stop && podman run`, a
+//! directory, and the host's own network. Needs what the agent needs, and `podman`. Writes `handover.json`.
+
+use demo::{Database, Platform, image::run, wait_for};
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    os::unix::fs::chown,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    thread,
+    time::{Duration, Instant},
+};
+
+const ROUNDS: usize = 9;
+const DATABASE: Database = Database::Postgres;
+/// The user of the image.
+const OWNER: Option<u32> = Some(70);
+/// The pause between two connections.
+const PAUSE: Duration = Duration::from_millis(2);
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Whether PostgreSQL lets its user in. One that starts or stops takes the connection, and answers with an error.
+fn logs_in(port: u16) -> Option<()> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.write_all(b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0").ok()?;
+    let mut answer = [0];
+    stream.read_exact(&mut answer).ok().filter(|()| answer == *b"R")?;
+    stream.write_all(b"X\0\0\0\x04").ok()
+}
+
+/// The longest time between two logins while `redeploy` runs, in milliseconds.
+fn gap(port: u16, redeploy: impl FnOnce() + Send) -> f64 {
+    wait_for("PostgreSQL", PATIENCE, || logs_in(port)).expect("it runs");
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+        scope.spawn(|| {
+            redeploy();
+            is_done.store(true, SeqCst);
+        });
+        loop {
+            assert!(last.elapsed() < PATIENCE, "PostgreSQL does not come back");
+            let is_last = is_done.load(SeqCst);
+            if logs_in(port).is_some() {
+                (longest, last) = (longest.max(last.elapsed()), Instant::now());
+                if is_last {
+                    return longest.as_secs_f64() * 1000.0;
+                }
+            }
+            thread::sleep(PAUSE);
+        }
+    })
+}
+
+fn podman(dir: &Path, arguments: &[&str]) -> String {
+    let mut command = Command::new("podman");
+    command.arg("--root").arg(dir.join("storage")).arg("--runroot").arg(dir.join("state"));
+    command.args(["--storage-driver", "overlay", "--cgroup-manager", "cgroupfs"]);
+    run(command.current_dir(dir).args(arguments)).expect("podman is installed by scripts/setup.sh")
+}
+
+fn median(mut figures: Vec<f64>) -> f64 {
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2].round()
+}
+
+/// The gaps of Holdfast and of Podman, in turns.
+fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
+    let (layout, data) = (dir.join("images"), dir.join("data"));
+    DATABASE.build(&layout).expect("an image");
+    let mut platform = Platform::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir).expect("a platform");
+    platform.start().expect("it starts");
+    let apply = |release: usize| {
+        let manifest = DATABASE.manifest(&layout, platform.tcp_port(), &release.to_string());
+        platform.apply(&manifest).expect("asked").executed().expect("applied");
+    };
+    assert!(TcpStream::connect(("127.0.0.1", DATABASE.port())).is_err(), "PostgreSQL's port is in use");
+    fs::create_dir(&data).and_then(|()| chown(&data, OWNER, OWNER)).expect("a directory");
+    let image = podman(dir, &["pull", "--quiet", &format!("oci:images:{}", DATABASE.name())]);
+    let start = |release: usize| {
+        let (name, volume) =
+            (format!("--name=r{release}"), format!("{}:{}", data.display(), DATABASE.path()));
+        // More than these is refused where the limits of root are low.
+        let limits = ["--ulimit", "nofile=10000:10000", "--ulimit", "nproc=10000:10000"];
+        let run = ["run", "--detach", "--network", "host", &name, "--volume", &volume];
+        podman(dir, &[&run[..], &limits, &[image.trim()]].concat());
+    };
+    apply(0);
+    start(0);
+    let round = |release: usize| {
+        let ours = gap(platform.tcp_port(), || apply(release));
+        let peers = gap(DATABASE.port(), || {
+            podman(dir, &["stop", &format!("r{}", release - 1)]);
+            start(release);
+        });
+        (ours, peers)
+    };
+    let gaps = (1..=ROUNDS).map(round).unzip();
+    podman(dir, &["rm", "--all", "--force"]);
+    platform.stop().expect("it ends");
+    gaps
+}
+
+fn main() {
+    // `cargo test --benches` only wants to know that it starts.
+    if !std::env::args().any(|argument| argument == "--bench") {
+        return;
+    }
+    let dir = tempfile::Builder::new().prefix("holdfast-gap-").tempdir().expect("a directory");
+    let (ours, peers) = measure(dir.path());
+    let (ours, peers) = (median(ours), median(peers));
+    let report = serde_json::json!({
+        "what": "without connections in a redeploy of PostgreSQL with a volume, in milliseconds, beside podman stop and run",
+        "gap_ms": ours,
+        "gap_podman_ms": peers,
+        "gap_ratio": (ours / peers * 100.0).round() / 100.0,
+    });
+    let text = serde_json::to_string_pretty(&report).expect("plain data");
+    println!("{text}");
+    let dir =
+        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
+    fs::create_dir_all(&dir).expect("a directory for figures");
+    fs::write(dir.join("handover.json"), text + "\n").expect("figures are written");
+}
