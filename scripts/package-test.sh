@@ -14,7 +14,7 @@ umoci insert --image "$layout:web" /bin/busybox /busybox
 umoci config --image "$layout:web" --config.entrypoint /busybox --config.cmd httpd --config.cmd -f --config.cmd -p --config.cmd 8080
 root=$work/root
 mmdebstrap --quiet --variant=minbase \
-    --include=systemd-sysv,dbus,runc,conmon,nftables,iproute2,tini,ca-certificates,wireguard-tools,python3-minimal bookworm "$root"
+    --include=systemd-sysv,dbus,runc,conmon,nftables,iproute2,tini,ca-certificates,wireguard-tools,btrfs-progs,e2fsprogs,python3-minimal bookworm "$root"
 for version in 0.1.0~1 0.1.0~2; do
     cp "$(scripts/package.sh "$version")" "$root/root/$version.deb"
     export PROGRAM=${PROGRAM:-target/release/holdfast}
