@@ -1,7 +1,7 @@
 //! Nodes by their leases, when the instances of offline ones may be replaced, and the horizon of requests.
 //!
 //! An offline node may only be cut off from the control plane. Its instances therefore stay in the plans of edges until
-//! [`super::rollout`] has replaced them. Nothing is replaced when most nodes are silent at once: then it is more likely
+//! [`rollout`](mod@super::rollout) has replaced them. Nothing is replaced when most nodes are silent at once: then it is more likely
 //! that this observer is cut off.
 
 use super::{Observed, Step, fresh};
