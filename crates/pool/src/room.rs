@@ -12,7 +12,7 @@
 //!
 //! A discard would raise the sum: btrfs frees an extent only as a whole, while the hole needs room again. So volumes
 //! are not mounted with `discard`, and are trimmed only under the reservation of a snapshot. After an `fstrim` by
-//! somebody else, the next measurement grows the pool.
+//! another program, the next measurement grows the pool.
 
 use crate::{
     btrfs,

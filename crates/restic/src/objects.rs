@@ -211,7 +211,7 @@ impl Objects {
         Ok(listed.into_iter().flatten().collect())
     }
 
-    /// Removes what killed writers have left in a directory. Nobody else may write meanwhile.
+    /// Removes what killed writers have left in a directory. No other writer may run meanwhile.
     pub(crate) fn remove_unfinished(&self, until: Timestamp) -> Result<()> {
         let Some(dir) = &self.dir else { return Ok(()) };
         let others = [Kind::Index, Kind::Snapshot].map(|kind| kind.folder().to_owned());

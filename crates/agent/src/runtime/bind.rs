@@ -188,7 +188,7 @@ impl Top<'_> {
     }
 }
 
-/// Copies the content and the attributes of a directory that nobody changes into an empty one. Links are copied as
+/// Copies the content and the attributes of a read-only directory into an empty one. Links are copied as
 /// links. Devices, pipes and sockets are left out.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     let mut pending = vec![(from.to_owned(), to.to_owned())];

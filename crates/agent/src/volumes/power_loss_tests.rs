@@ -117,7 +117,7 @@ struct Known {
     writes: u64,
     was_ready: bool,
     was_fenced: bool,
-    /// Somebody has removed it from the pool.
+    /// An operator has removed it from the pool.
     is_lost: bool,
 }
 

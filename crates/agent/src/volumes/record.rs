@@ -124,7 +124,7 @@ impl RecordStore {
         Ok(result)
     }
 
-    /// Removes the files of a record that nobody needs any more. Blocks on the disk.
+    /// Removes the files of a record that is no longer needed. Blocks on the disk.
     pub(crate) fn remove(&self, disk: &dyn Disk) -> Result<(), DiskError> {
         let slot = self.slot.lock();
         for path in [&slot.path().with_extension("previous"), slot.path()] {

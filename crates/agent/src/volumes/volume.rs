@@ -86,7 +86,7 @@ pub(super) enum Holder {
     Ready,
 }
 
-/// A claim of a volume: it stays mounted until this is dropped. While the claim is exclusive, nobody else starts to
+/// A claim of a volume: it stays mounted until this is dropped. While the claim is exclusive, nothing else starts to
 /// write.
 pub(crate) struct Claim {
     pub(super) volume: Arc<Volume>,
@@ -170,7 +170,7 @@ impl Volume {
         Claim { volume: Arc::clone(self), is_exclusive: false }
     }
 
-    /// Why nothing may start to write to it now, whoever has it.
+    /// Why nothing may start to write to it now, with or without a claim.
     pub(super) fn obstacle(&self) -> Option<StartError> {
         self.revocation().or_else(|| {
             let why = match &self.record().report.condition {
@@ -222,7 +222,7 @@ impl Volume {
         StartError::new(reason, &format!("volume {} {text}", self.plan.borrow().label))
     }
 
-    /// Whether the plan names this instance as its writer, and nobody has the exclusive claim.
+    /// Whether the plan names this instance as its writer, and no claim is exclusive.
     pub(super) fn is_offered_to(&self, id: InstanceId) -> bool {
         let is_named = self.plan.borrow().writer == Some(id);
         let state = self.state.borrow();
@@ -332,7 +332,7 @@ impl Claim {
         self.volume.on_thread(Volume::mount).await
     }
 
-    /// Makes the claim exclusive, if nobody has such a claim and no process has the volume.
+    /// Makes the claim exclusive, if no other claim is and no process has the volume.
     pub(super) fn make_exclusive(&mut self, holder: Holder) -> bool {
         self.take_if(holder, |volume| !volume.has_processes())
     }
