@@ -3,19 +3,22 @@
 use crate::{
     backend::{Admission, Target},
     edge::Shared,
+    relay::Side,
     routing_table::{Route, RouteBackend},
 };
 use std::{
     collections::VecDeque,
     io,
     net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
 };
 use tokio::{
     net::{TcpSocket, TcpStream},
     time::{Instant, timeout_at},
 };
-use types::manifest::RouteMode;
 
 /// Each backend of a route once: in turn those that are healthy or on trial, then the ejected ones, then those of
 /// silent hosts.
@@ -66,14 +69,35 @@ impl<'a> Iterator for Candidates<'a> {
     }
 }
 
-/// Connects to a target, and ejects it if that fails. Gives up when its host falls silent.
-pub async fn to(shared: &Shared, deadline: Instant, route: &Route, target: &Target) -> Option<TcpStream> {
+/// Who has sent the first bytes on the connections of a route.
+#[derive(Debug, Default)]
+pub struct FirstSpeakers(AtomicU8);
+
+impl FirstSpeakers {
+    /// Notes it for one connection.
+    pub fn note(&self, side: Side) {
+        self.0.fetch_or(1 << side as u8, Relaxed);
+    }
+
+    /// Whether it was always the client. Once a backend has spoken first this stays false, so only the connections
+    /// until then can wait for a delayed handshake ([`dial`]).
+    pub fn is_client(&self) -> bool {
+        self.0.load(Relaxed) == 1 << Side::Client as u8
+    }
+}
+
+/// Connects to a target, and ejects it if that fails. Gives up when its host falls silent. `sends`: see [`dial`].
+pub async fn to(
+    shared: &Shared,
+    deadline: Instant,
+    route: &Route,
+    target: &Target,
+    sends: bool,
+) -> Option<TcpStream> {
     let now = Instant::now();
     if now >= deadline {
         return None;
     }
-    // On a TCP route the backend may speak first.
-    let sends = route.matches.mode() != RouteMode::Tcp;
     let dialled = tokio::select! {
         biased;
         dialled = timeout_at(deadline.min(now + shared.config.connect_wait), dial(target.address, sends)) => dialled,
@@ -109,7 +133,8 @@ pub fn is_local(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| local.contains(&code))
 }
 
-/// Connects without a timeout. If the caller `sends` at once, the last packet of the handshake goes with its data.
+/// Connects without a timeout. If the caller `sends` first, the last packet of the handshake goes with its data, or after
+/// 200 ms without any. The backend sees the connection only then.
 pub async fn dial(address: SocketAddr, sends: bool) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_nodelay(true)?;
@@ -117,4 +142,20 @@ pub async fn dial(address: SocketAddr, sends: bool) -> io::Result<TcpStream> {
         socket2::SockRef::from(&socket).set_tcp_quickack(false)?;
     }
     socket.connect(address).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_speak_first_if_one_has_and_no_backend_ever() {
+        let speakers = FirstSpeakers::default();
+        assert!(!speakers.is_client());
+        speakers.note(Side::Client);
+        assert!(speakers.is_client());
+        speakers.note(Side::Backend);
+        speakers.note(Side::Client);
+        assert!(!speakers.is_client());
+    }
 }

@@ -19,7 +19,7 @@ use crate::{
     hosts::Lost,
     http, postgres,
     relay::{Side, relay, reset},
-    routing_table::{Named, Route},
+    routing_table::{Named, Route, RouteCounters},
 };
 use std::{
     cell::RefCell,
@@ -141,6 +141,7 @@ struct Connected {
     open: OpenConnection,
     lost: Lost,
     proxy_protocol: ProxyProtocol,
+    route: Arc<RouteCounters>,
 }
 
 /// Serves one accepted connection until it ends.
@@ -172,7 +173,7 @@ pub async fn serve(shared: &Arc<Shared>, source: Source, mut client: TcpStream) 
         let Some(Hello { name, bytes, .. }) = hello else { return Outcome::NoRoute };
         return Box::pin(http::serve_tls(shared, client, name, bytes)).await;
     };
-    let connected = connect_any(shared, route).await;
+    let connected = connect_any(shared, route, hello.is_some()).await;
     let counter = if connected.is_ok() { &route.counters.carried } else { &route.counters.closed };
     counter.fetch_add(1, Relaxed);
     drop(table);
@@ -213,9 +214,10 @@ async fn pass_through(
         }
         first_bytes = if first_bytes.is_empty() { hello.bytes } else { [first_bytes, hello.bytes].concat() };
     }
+    let (wait, speakers) = (shared.config.half_closed_wait, &backend.route.first_speakers);
     let ended_by = tokio::select! {
         biased;
-        side = relay(&mut client, &mut backend.stream, first_bytes, shared.config.half_closed_wait) => Some(side),
+        side = relay(&mut client, &mut backend.stream, first_bytes, wait, |side| speakers.note(side)) => Some(side),
         () = &mut backend.lost => None,
     };
     match ended_by {
@@ -266,14 +268,16 @@ async fn read_hello(client: &mut TcpStream) -> Result<Hello, Outcome> {
     }
 }
 
-/// Connects to the first backend of a route that accepts.
-async fn connect_any(shared: &Shared, route: &Route) -> Result<Connected, Outcome> {
+/// Connects to the first backend of a route that accepts. `has_hello`: the client has already spoken.
+async fn connect_any(shared: &Shared, route: &Route, has_hello: bool) -> Result<Connected, Outcome> {
     let deadline = Instant::now() + Duration::from(limits::EDGE_CONNECT_TOTAL);
     for backend in Candidates::new(shared, route) {
-        if let Some(stream) = connect::to(shared, deadline, route, &backend.target).await {
+        let (proxy_protocol, counters) = (backend.proxy_protocol, &route.counters);
+        let sends = has_hello || proxy_protocol != ProxyProtocol::Off || counters.first_speakers.is_client();
+        if let Some(stream) = connect::to(shared, deadline, route, &backend.target, sends).await {
             let open = OpenConnection::new(Arc::clone(&backend.target.counters));
             let lost = backend.target.host.lost(Instant::now());
-            return Ok(Connected { stream, open, lost, proxy_protocol: backend.proxy_protocol });
+            return Ok(Connected { stream, open, lost, proxy_protocol, route: Arc::clone(counters) });
         }
     }
     Err(if route.backends.is_empty() { Outcome::NoBackend } else { Outcome::BackendsFailed })

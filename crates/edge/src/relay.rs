@@ -54,12 +54,13 @@ impl Side {
 }
 
 /// Copies bytes in both directions until the connection ends. The backend gets `first_bytes` before the client's data.
-/// Returns which side ended the connection first.
+/// Tells `spoke_first` whose data came first, as soon as any has. Returns which side ended the connection first.
 pub async fn relay(
     client: &mut TcpStream,
     backend: &mut TcpStream,
     first_bytes: Vec<u8>,
     half_closed_wait: Duration,
+    spoke_first: impl FnOnce(Side),
 ) -> Side {
     let mut relay = Relay {
         up: Direction::new(Side::Client, first_bytes),
@@ -70,8 +71,15 @@ pub async fn relay(
     };
     // Most connections end before TCP would check their peer, and so save the four system calls that ask for it.
     let mut young = pin!(Some(sleep(KEEPALIVE_IDLE)));
+    let mut spoke_first = Some(spoke_first);
     poll_fn(|context| {
         let polled = relay.poll(context, client, backend);
+        // If both have sent, the backend's data was read before it got the client's.
+        if let Some(speaker) = [&relay.down, &relay.up].into_iter().find(|direction| direction.carried > 0)
+            && let Some(tell) = spoke_first.take()
+        {
+            tell(speaker.source);
+        }
         if polled.is_pending()
             && young.as_mut().as_pin_mut().is_some_and(|young| young.poll(context).is_ready())
         {

@@ -7,7 +7,10 @@
 //!
 //! Parts of the plan that break an invariant are left out and listed in [`Table::left_out`]. The rest is used.
 
-use crate::backend::{Backends, Target};
+use crate::{
+    backend::{Backends, Target},
+    connect::FirstSpeakers,
+};
 use rt::metrics::Histogram;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -93,6 +96,8 @@ pub struct RouteCounters {
     pub carried: AtomicU64,
     /// Connections closed because no backend accepted them.
     pub closed: AtomicU64,
+    /// Who speaks first.
+    pub first_speakers: FirstSpeakers,
     /// Requests in progress.
     pub in_progress: AtomicU32,
     /// Responses with a status of 1xx to 5xx.

@@ -423,7 +423,7 @@ async fn connection_of(
         }
         let new = Box::pin(async {
             let deadline = now + Duration::from(limits::EDGE_CONNECT_TOTAL);
-            let stream = connect::to(shared, deadline, route, target).await?;
+            let stream = connect::to(shared, deadline, route, target, true).await?;
             crate::listener::set_keepalive(&stream);
             Borrowed::new(target, version, stream).await.ok()
         });

@@ -153,7 +153,8 @@ async fn each_direction_closes_independently() {
     until("it is counted", || edge.result("client_closed") == 1).await;
     assert_eq!(edge.of("backend_closed_first_total", instance(1)), 0);
 
-    // The backend closes first and still gets everything from the client.
+    // The backend closes first and still gets everything from the client. It also speaks first, although the edge now
+    // expects the client to.
     let mut client = connect().await;
     let (mut server, _) = backend.accept().await.expect("the edge connects");
     server.write_all(b"only this").await.expect("open");
