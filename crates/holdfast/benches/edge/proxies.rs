@@ -96,6 +96,8 @@ pub struct Proxy {
     pub by_name: u16,
     pub tcp: u16,
     pub https: u16,
+    /// The file with the certificate of its CA, in DER.
+    pub authority: PathBuf,
     process: Process,
 }
 
@@ -115,7 +117,8 @@ impl Proxy {
         let target = Target::tls(https, SITE, authority.der()).expect("a client");
         let answer = || get_blocking(&target, "/", START).ok().filter(|answer| answer.status == 200);
         process.wait_until("an answer", START, answer).expect("the proxy serves");
-        Self { kind, by_name, tcp, https, process }
+        fs::write(dir.join("ca.der"), authority.der()).expect("a file");
+        Self { kind, by_name, tcp, https, authority: dir.join("ca.der"), process }
     }
 
     fn proc(&self, file: &str) -> String {

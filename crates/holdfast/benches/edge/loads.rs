@@ -1,0 +1,104 @@
+//! The programs that send requests, and how they take turns.
+
+use crate::proxies::{HOST, pinned};
+use demo::Target;
+use futures_util::future::join_all;
+use std::{
+    path::Path,
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+
+pub const CONNECTIONS: u64 = 32;
+/// The argument that makes this program a load.
+pub const HANDSHAKES: &str = "--handshakes";
+/// How long a load lasts, including the turns of others.
+const SECONDS: &str = "5";
+/// The speed of a virtual machine varies by a third from one second to the next. With turns this short, all proxies get
+/// the same share of that.
+const TURN: Duration = Duration::from_millis(40);
+
+/// A program that sends requests for [`SECONDS`].
+pub struct Load(Command);
+
+impl Load {
+    pub fn wrk(options: &[&str], url: &str) -> Self {
+        let mut command = pinned("wrk", false);
+        command.args(options).args([&format!("-c{CONNECTIONS}"), "-t1", "-d", SECONDS, url]);
+        Self(command)
+    }
+
+    pub fn h2load(options: &[&str], url: &str) -> Self {
+        let port = url.rsplit(':').next().and_then(|rest| rest.split('/').next()).expect("a port");
+        let mut command = pinned("h2load", false);
+        command.args(options).args([&format!("-c{CONNECTIONS}"), "-t1", "-D", SECONDS]);
+        command.args(["--connect-to", &format!("127.0.0.1:{port}"), url]);
+        Self(command)
+    }
+
+    /// A TLS connection for each request. Not with `wrk`, which takes milliseconds for a handshake.
+    pub fn handshakes(port: u16, authority: &Path) -> Self {
+        let mut command = pinned(&std::env::current_exe().expect("a program").to_string_lossy(), false);
+        command.args([HANDSHAKES, &port.to_string()]).arg(authority);
+        Self(command)
+    }
+
+    /// Runs it without a pause.
+    pub fn run(self) {
+        requests_of(self.start());
+    }
+
+    fn start(mut self) -> Child {
+        let started = self.0.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        started.unwrap_or_else(|error| panic!("{:?}: {error}", self.0))
+    }
+}
+
+/// Runs one load at a time, and stops the others meanwhile. Returns for each its requests and the sum of its turns.
+pub fn in_turns(loads: impl Iterator<Item = Load>) -> Vec<(f64, Duration)> {
+    let stop = |child: &Child| demo::kill(child.id(), libc::SIGSTOP);
+    let mut all: Vec<_> = loads.map(Load::start).inspect(stop).map(|child| (child, Duration::ZERO)).collect();
+    let mut is_any_running = true;
+    while std::mem::take(&mut is_any_running) {
+        for (child, time) in &mut all {
+            if child.try_wait().expect("a child").is_none() {
+                let began = Instant::now();
+                demo::kill(child.id(), libc::SIGCONT);
+                std::thread::sleep(TURN);
+                stop(child);
+                (*time, is_any_running) = (*time + began.elapsed(), true);
+            }
+        }
+    }
+    all.into_iter().map(|(child, time)| (requests_of(child), time)).collect()
+}
+
+/// The number of requests of a load, all of which must have succeeded.
+fn requests_of(load: Child) -> f64 {
+    let output = load.wait_with_output().expect("it ends");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let before = |word: &str| text.split_once(word)?.0.rsplit([' ', '\n']).next()?.parse::<f64>().ok();
+    let failed = ["Non-2xx", "Socket errors"].iter().any(|word| text.contains(word))
+        || [" failed", " 4xx", " 5xx"].iter().any(|word| before(word).is_some_and(|count| count > 0.0));
+    assert!(!failed, "{text}");
+    before(" requests in").or_else(|| before(" succeeded")).filter(|count| *count > 0.0).expect(&text)
+}
+
+/// The program of [`Load::handshakes`].
+pub fn handshakes(port: &str, authority: &str) {
+    let authority = std::fs::read(authority).expect("a certificate");
+    let target = Target::tls(port.parse().expect("a port"), HOST, &authority).expect("a client");
+    let end = Instant::now() + Duration::from_secs(SECONDS.parse().expect("a number"));
+    let client = || async {
+        let mut requests = 0;
+        while Instant::now() < end {
+            let mut connection = target.connect().await.expect("a connection");
+            assert_eq!(connection.get("/").await.expect("an answer").status, 200);
+            requests += 1;
+        }
+        requests
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let requests: u64 = runtime.block_on(join_all((0..CONNECTIONS).map(|_| client()))).into_iter().sum();
+    println!("{requests} requests in {SECONDS} s");
+}
