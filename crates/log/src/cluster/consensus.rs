@@ -295,6 +295,7 @@ impl Start {
         let config = raft.runtime_config();
         config.heartbeat(!fenced);
         config.elect(!fenced && self.options.failover == Failover::Automatic);
+        config.tick(needs_ticks(&raft.server_metrics().borrow_watched()));
         fenced
     }
 
@@ -370,6 +371,12 @@ fn leading(metrics: &RaftServerMetrics<TypeConfig>) -> Option<(Option<Leader>, b
     let leads = (metrics.state == ServerState::Leader && vote.committed)
         .then_some(Leader { term: vote.leader_id.term, node: vote.leader_id.node });
     (metrics.state != ServerState::Shutdown).then_some((leads, metrics.current_leader.is_none()))
+}
+
+/// Ticks drive only elections and heartbeats. A leader without other members needs neither, and they would be most of
+/// its work at rest.
+fn needs_ticks(metrics: &RaftServerMetrics<TypeConfig>) -> bool {
+    metrics.state != ServerState::Leader || metrics.membership_config.nodes().nth(1).is_some()
 }
 
 /// Whether this leader has not heard from a majority for longer than `bound`.
