@@ -46,5 +46,5 @@ pub use network::{
     outbound_check::{Outward, outward},
     relay::relay,
 };
-pub use overlay::{Overlay, OverlayConfig};
+pub use overlay::{Overlay, OverlayConfig, SilentHosts};
 pub use state::{journal::JournalError, plan_store::OpenError};

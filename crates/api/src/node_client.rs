@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use reqwest::Method;
+use reqwest::{Method, RequestBuilder};
 use std::sync::Arc;
 use tokio::sync::watch;
 use types::{
@@ -21,7 +21,7 @@ use types::{
 /// A node's client. Clones use the same server.
 #[derive(Clone, Debug)]
 pub struct NodeClient {
-    servers: Arc<Servers>,
+    pub(crate) servers: Arc<Servers>,
 }
 
 impl NodeClient {
@@ -59,6 +59,12 @@ impl NodeClient {
 
     pub(crate) fn wire(&self) -> Wire {
         self.servers.asked()
+    }
+
+    /// A call that nodes make at rest. It uses a kept connection, except after a failed renewal: a change of the
+    /// network may have broken all of them unnoticed.
+    pub(crate) fn routine(&self, wire: &Wire, method: Method, path: &str) -> RequestBuilder {
+        if self.servers.is_failing() { wire.call(method, path) } else { wire.repeated(method, path) }
     }
 
     /// Enrolls a node with a join token, which can be used once.
@@ -198,8 +204,8 @@ impl NodeClient {
     /// As any call.
     pub async fn renew(&self, lease: &Lease) -> Result<LeaseAnswer, ClientError> {
         let wire = self.wire();
-        let renewal =
-            wire.call(Method::POST, routes::LEASE.path()).timeout(limits::LEASE_ANSWER.into()).json(lease);
+        let renewal = self.routine(&wire, Method::POST, routes::LEASE.path());
+        let renewal = renewal.timeout(self.servers.lease_timeout()).json(lease);
         let (answer, ()) = tokio::join!(wire.json(renewal), self.servers.look_home());
         self.servers.heard(&wire, &answer);
         answer

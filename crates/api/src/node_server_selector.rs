@@ -40,6 +40,15 @@ struct Turn {
     moves: usize,
     /// `home` is not checked before.
     look: Instant,
+    /// When the last renewal was answered; none if it has failed.
+    renewed: Option<Instant>,
+}
+
+/// The timeout of a renewal after this pause. A longer pause is taken off it, so that the second attempt begins at the
+/// same age of the lease in a cluster of any size.
+fn timeout_after(pause: Duration) -> Duration {
+    let pause = pause.clamp(limits::LEASE_RENEW.into(), limits::LEASE_RENEW_MAX.into());
+    Duration::from(limits::LEASE_ANSWER) + Duration::from(limits::LEASE_RENEW) - pause
 }
 
 impl Servers {
@@ -47,7 +56,8 @@ impl Servers {
     pub(crate) fn new(servers: &str, credential: &str) -> Result<Self, ClientError> {
         let mut each = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
         let first = each.next().unwrap_or_default();
-        let home = Wire::new(first, Some(credential.to_owned()), limits::CLIENT_ANSWER.into())?;
+        let home = Wire::new(first, Some(credential.to_owned()), limits::CLIENT_ANSWER.into())?.keeping()?;
+        let now = Instant::now();
         let named = each.map(|server| match server.parse::<ServerAddress>() {
             Ok(place) => Ok(place.to_string()),
             Err(why) => Err(ClientError::NotSent { server: server.to_owned(), why }),
@@ -55,7 +65,13 @@ impl Servers {
         Ok(Self {
             named: named.collect::<Result<_, _>>()?,
             learned: watch::Sender::new(Vec::new()),
-            turn: watch::Sender::new(Turn { wire: home.clone(), refused: 0, moves: 0, look: Instant::now() }),
+            turn: watch::Sender::new(Turn {
+                wire: home.clone(),
+                refused: 0,
+                moves: 0,
+                look: now,
+                renewed: Some(now),
+            }),
             spread: Sha256::digest(credential.as_bytes())[0],
             home,
         })
@@ -64,6 +80,16 @@ impl Servers {
     /// The current server.
     pub(crate) fn asked(&self) -> Wire {
         self.turn.borrow().wire.clone()
+    }
+
+    /// Whether the last renewal has failed.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.turn.borrow().renewed.is_none()
+    }
+
+    /// The timeout of the next renewal. After a failure a slow server gets all of it.
+    pub(crate) fn lease_timeout(&self) -> Duration {
+        timeout_after(self.turn.borrow().renewed.map_or(Duration::ZERO, |at| at.elapsed()))
     }
 
     /// The learned servers, as they change.
@@ -98,6 +124,7 @@ impl Servers {
             if turn.wire.place() != asked.place() {
                 return false;
             }
+            turn.renewed = answer.is_ok().then(Instant::now);
             match answer {
                 Ok(_) => (turn.refused, turn.moves) = (0, 0),
                 Err(ClientError::Problem(_)) => turn.refused += 1,
@@ -119,8 +146,9 @@ impl Servers {
         let (all, last) = (self.all(), turn.wire.place());
         let after = all.iter().position(|server| *server == last).map_or(0, |at| at + 1);
         let mut others = all.iter().cycle().skip(after).take(all.len()).filter(|server| **server != last);
-        let wire =
-            |server: &String| Wire::new(server, self.home.secret.clone(), limits::CLIENT_ANSWER.into()).ok();
+        let wire = |server: &String| {
+            Wire::new(server, self.home.secret.clone(), limits::CLIENT_ANSWER.into()).ok()?.keeping().ok()
+        };
         let Some(next) = others.find_map(wire) else { return false };
         (turn.wire, turn.look, turn.moves) = (next, Instant::now() + self.rest(), turn.moves + 1);
         true
@@ -205,6 +233,7 @@ mod tests {
             cluster: "ours".into(),
             servers: servers.iter().map(ToString::to_string).collect(),
             reserved: None,
+            renew_in: None,
         })
     }
 
@@ -266,6 +295,48 @@ mod tests {
         let before = servers.asked().place();
         (0..limits::LEASE_REFUSALS).for_each(|_| drop(after(&servers, refused())));
         assert_ne!(servers.asked().place(), before, "after a good answer it is as it was");
+    }
+
+    #[test]
+    fn a_lost_renewal_is_repeated_at_the_same_age_of_the_lease_after_any_pause() {
+        for (named, pause) in [(None, 2), (Some(3), 3), (Some(5), 5), (Some(3600), 5)] {
+            let renew_in = named.map(types::DurationMs::from_secs);
+            let answer = LeaseAnswer { renew_in, ..renewed(&[]).expect("an answer") };
+            assert_eq!(answer.pause(), Duration::from_secs(pause));
+            assert_eq!(answer.pause() + timeout_after(answer.pause()), Duration::from_secs(7));
+        }
+    }
+
+    #[tokio::test]
+    async fn renewals_share_a_connection_and_the_one_after_a_failure_gets_a_new_one() {
+        let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = port.local_addr().expect("bound");
+        let socket = local_socket::listen(address).expect("root");
+        socket.set_nonblocking(true).expect("a socket");
+        let listener = UnixListener::from_std(socket.try_clone().expect("a socket")).expect("a socket");
+        let client = crate::NodeClient::new(&format!("http://{address}"), "hf_credential").expect("a client");
+        // Each answer is the number of its connection.
+        let serving = tokio::spawn(async move {
+            for number in 0..10 {
+                let (mut socket, _) = listener.accept().await.expect("a connection");
+                tokio::spawn(async move {
+                    let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{number}");
+                    while socket.read(&mut [0; 4096]).await.is_ok_and(|read| read > 0) {
+                        socket.write_all(answer.as_bytes()).await.expect("it listens");
+                    }
+                });
+            }
+        });
+        let mut used = Vec::new();
+        for result in [renewed(&[]), renewed(&[]), lost(), renewed(&[])] {
+            let wire = client.wire();
+            client.servers.heard(&wire, &result);
+            used.push(wire.json::<u8>(client.routine(&wire, Method::GET, "/")).await.expect("an answer"));
+            // The connection returns to its pool in another task.
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(used, [0, 0, 1, 0]);
+        serving.abort();
     }
 
     #[tokio::test]

@@ -15,6 +15,7 @@ use std::{
 use types::{
     DurationMs, Epoch, EventId, Generation, InstanceId, Labels, Name, NodeId, Timestamp,
     history::Held,
+    limits,
     plan::{Capacity, NodePlan, NodeRole, Reason, Transition},
 };
 use utoipa::ToSchema;
@@ -47,6 +48,9 @@ pub struct NodeRow {
     /// Why it gets no plans: it holds a plan that this log did not produce.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apart: Option<String>,
+    /// Why its last contact, acknowledgements, pressure and links are unknown: the server that answers does not lead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<String>,
     /// Why its instances are not replaced though it is offline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<String>,
@@ -223,6 +227,16 @@ pub struct LeaseAnswer {
     /// the server knows all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved: Option<BTreeSet<u16>>,
+    /// When to renew next, unless something changes. Absent in small clusters, and from older servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renew_in: Option<DurationMs>,
+}
+
+impl LeaseAnswer {
+    /// How long the node waits until its next regular renewal.
+    pub fn pause(&self) -> std::time::Duration {
+        self.renew_in.unwrap_or(limits::LEASE_RENEW).clamp(limits::LEASE_SLOT, limits::LEASE_RENEW_MAX).into()
+    }
 }
 
 /// Instance transitions observed by an agent.
@@ -266,7 +280,10 @@ impl Listed for NodeRow {
     const COLUMNS: &'static [Column<Self>] = &[
         ("Node", |node, _| Cell::text(&node.name)),
         ("State", |node, _| Cell::text(&node.state)),
-        ("Ready", |node, _| Cell::text(if node.is_ready() { "ready" } else { "no" })),
+        ("Ready", |node, _| match node.unknown {
+            Some(_) => Cell::text("unknown"),
+            None => Cell::text(if node.is_ready() { "ready" } else { "no" }),
+        }),
         ("Roles", |node, _| {
             let role = |role: &NodeRole| match role {
                 NodeRole::Agent => "agent",
@@ -280,7 +297,10 @@ impl Listed for NodeRow {
             let up = node.links.iter().filter(|link| link.is_up()).count();
             Cell::maybe((!node.links.is_empty()).then(|| format!("{up}/{}", node.links.len())))
         }),
-        ("Last seen", |node, _| node.last_seen.map_or(Cell::text("never"), Cell::Ago)),
+        ("Last seen", |node, _| {
+            node.last_seen
+                .map_or(Cell::text(if node.unknown.is_some() { "unknown" } else { "never" }), Cell::Ago)
+        }),
         ("Plan", |node, _| Cell::text(node.generation)),
         ("Agent has", |node, _| Cell::maybe(node.acknowledged)),
         ("Edge has", |node, _| Cell::maybe(node.edge_acknowledged)),

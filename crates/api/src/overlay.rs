@@ -46,6 +46,17 @@ pub struct OverlayReport {
     pub links_down: u32,
 }
 
+impl OverlayReport {
+    /// The error of an agent that keeps its own routing. It raises no alert, which would never end and hide others.
+    pub const OUTSIDE: &str = "its traffic with other hosts is not encrypted, because its agent has --edge. To encrypt it, \
+        allow the overlay's UDP port, upgrade its edges, and start the agent with --advertise IP";
+
+    /// How often a node with this many peers reports if it has no news.
+    pub fn interval(peers: usize) -> Duration {
+        Duration::from(limits::OVERLAY_CHECK) + Duration::from(limits::OVERLAY_REPORT_PER_PEER) * peers as u32
+    }
+}
+
 impl NodeClient {
     /// Waits for an overlay plan other than `held`; `None` after the timeout.
     ///
@@ -55,7 +66,7 @@ impl NodeClient {
         let (after, cluster) = held.map(|held| (held.generation, held.cluster.clone())).unwrap_or_default();
         let (wire, query) = (self.wire(), NodeStreamQuery { after, cluster, ..NodeStreamQuery::default() });
         let wait = Duration::from(limits::POLL_WAIT) + Duration::from(limits::LEASE_ANSWER);
-        let call = wire.call(Method::GET, routes::NODE_OVERLAY.path()).query(&query).timeout(wait);
+        let call = self.routine(&wire, Method::GET, routes::NODE_OVERLAY.path()).query(&query).timeout(wait);
         tokio::select! {
             answer = wire.json_or_nothing(call) => answer,
             _ = self.goes_over() => Ok(None),
@@ -68,7 +79,7 @@ impl NodeClient {
     /// As any call; it can be repeated.
     pub async fn overlay_report(&self, report: &OverlayReport) -> Result<(), ClientError> {
         let wire = self.wire();
-        let call = wire.call(Method::POST, routes::NODE_OVERLAY_REPORT.path());
+        let call = self.routine(&wire, Method::POST, routes::NODE_OVERLAY_REPORT.path());
         wire.send(call.timeout(limits::LEASE_ANSWER.into()).json(report)).await.map(drop)
     }
 }

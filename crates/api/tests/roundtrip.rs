@@ -196,6 +196,7 @@ proptest! {
     #[test]
     fn nodes_explanations_and_logs_read_back(seed in seeds()) {
         same(NodeRow {
+            unknown: None,
             held: None,
             id: NodeId::from_u128(seed.bits), name: seed.name.clone(), state: seed.text.clone(),
             roles: vec![NodeRole::Agent, NodeRole::Edge], capacity: seed.capacity(), used: seed.capacity(),
@@ -324,6 +325,7 @@ proptest! {
         same(LeaseAnswer {
             generation: Generation::new(seed.n), server_time: Timestamp::from_ms(seed.n), cluster: seed.text.clone(),
             servers: vec![seed.text.clone()], reserved: seed.some.then(|| [seed.small() as u16].into()),
+            renew_in: seed.some.then(|| types::DurationMs::from_ms(u64::from(seed.small()))),
         });
         let instance = InstanceId::from_u128(seed.bits);
         let change = Change::Crashed { reason: Reason::Exited, detail: seed.text.clone(), restarts: seed.small() };

@@ -22,7 +22,7 @@ use std::{
 };
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use types::{
@@ -121,7 +121,7 @@ impl Follower {
                     tracing::error!(%error, "a plan was refused; using the stored one");
                 }
             }
-            sleep(jittered(backoff.next_wait())).await;
+            let _asked_or_due = timeout(jittered(backoff.next_wait()), reopen.notified()).await;
         }
     }
 
@@ -132,7 +132,13 @@ impl Follower {
         reopen: &Notify,
         backoff: &mut Backoff,
     ) -> Result<(), StreamError> {
-        let mut plans = link.plans(self.store().name()).await?;
+        let held = self.store().name();
+        let mut plans = loop {
+            tokio::select! {
+                plans = link.plans(held.clone()) => break plans?,
+                () = reopen.notified() => {}
+            }
+        };
         loop {
             tokio::select! {
                 plan = plans.next() => {
@@ -140,7 +146,10 @@ impl Follower {
                     self.accept(plan?).await?;
                     backoff.reset();
                 }
-                () = reopen.notified() => return Ok(()),
+                () = reopen.notified() => {
+                    backoff.reset();
+                    return Ok(());
+                }
                 _changed = self.reserved.changed() => self.update_reserved().await,
             }
         }
@@ -255,11 +264,11 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
     let mut lagging = 0;
     let mut others = BTreeSet::new();
     let mut backoff = Backoff::link();
-    let mut regular = tokio::time::interval(limits::LEASE_RENEW.into());
-    regular.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut regular = Instant::now();
     loop {
         let due = tokio::select! {
-            _ = regular.tick() => true,
+            biased;
+            () = sleep_until(regular) => true,
             () = shared.active.changed() => false,
         };
         if due {
@@ -273,6 +282,9 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
         }
         let failure = match timeout(limits::LEASE_SUSPECT.into(), link.renew(lease.clone())).await {
             Ok(Ok(answer)) => {
+                // Renewals for changes must not keep putting off the look at other programs' ports.
+                let next = Instant::now() + answer.pause();
+                regular = if due { next } else { regular.min(next) };
                 shared.meter.answered_ms.store(shared.active.now_ms(), Relaxed);
                 shared.ports.reserve(answer.reserved);
                 lagging = if answer.generation > shared.active.generation() { lagging + 1 } else { 0 };
@@ -282,7 +294,9 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
             Err(_) => Some("no answer in time".into()),
         };
         shared.meter.linked.store(u64::from(failure.is_none()), Relaxed);
-        if lagging >= LAGGING_LEASES {
+        // After a cut the stream waits for timeouts, while the plan may route to instances that were replaced.
+        let is_back = failure.is_none() && !backoff.is_new();
+        if lagging >= if is_back { 1 } else { LAGGING_LEASES } {
             lagging = 0;
             reopen.notify_one();
         }
@@ -296,8 +310,8 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
                 if backoff.is_new() {
                     tracing::warn!(error, "the lease cannot be renewed; traffic is not affected");
                 }
-                confirmed = None;
-                jittered(backoff.next_wait())
+                (confirmed, regular) = (None, Instant::now());
+                jittered(backoff.next_wait().min(limits::LEASE_RENEW.into()))
             }
         };
         sleep(pause).await;

@@ -222,9 +222,12 @@ impl acme::Host for Leader {
     }
 
     fn edges(&self) -> Edges {
-        let (state, (observed, now)) = (self.core.state(), self.core.observed());
+        let (state, now) = (self.core.state(), self.core.heartbeat_time());
+        let ports =
+            |observed: &Observed| live_edges(&state, observed, now).map(|edge| edge.ports.clone()).collect();
+        let ports: Vec<_> = self.core.heartbeats().with_leases(ports);
         let mut edges = Edges { addresses: self.acme.public_addresses.clone(), ..Edges::default() };
-        for http in live_edges(&state, &observed, now).filter_map(|edge| edge.ports.http.as_ref()) {
+        for http in ports.iter().filter_map(|ports| ports.http.as_ref()) {
             let plain = http.plain.filter(|_| http.plain_error.is_none());
             edges.addresses.extend([plain, http.tls].iter().flatten().map(SocketAddr::ip));
             edges.http_port = edges.http_port.or(plain.map(|address| address.port()));

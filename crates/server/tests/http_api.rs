@@ -22,6 +22,8 @@ mod events;
 mod issuer;
 #[path = "http_api/logs.rs"]
 mod logs;
+#[path = "http_api/many_nodes.rs"]
+mod many_nodes;
 #[path = "http_api/nodes.rs"]
 mod nodes;
 #[path = "http_api/oidc.rs"]

@@ -83,7 +83,7 @@ pub const PAGE_ROWS: usize = 500;
 /// Streams and long polls of people and programs that one server holds open.
 pub const STREAMS: usize = 1024;
 /// Streams and long polls of nodes that one server holds open, besides those of users.
-pub const NODE_STREAMS: usize = 1024;
+pub const NODE_STREAMS: usize = 8192;
 /// How long a peer may read nothing of what is sent to it before its connection is closed.
 pub const READER_STALL: DurationMs = DurationMs::from_secs(30);
 /// One message of an event stream, as the reader takes it; a whole plan is one message.

@@ -6,12 +6,15 @@ use api::{LogsAsk, NodeMessage};
 use futures_util::StreamExt;
 use rt::{Backoff, Clock, SystemClock, jittered};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
-use tokio::{sync::Semaphore, time::sleep};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
 use types::{
     VolumeId, limits,
     plan::{Lease, Listening, NodePlan, NodeRole, StoredImages},
@@ -22,11 +25,18 @@ impl Inner {
     pub(super) async fn follow_plans(self: Arc<Self>) {
         let mut backoff = Backoff::link();
         let readers = Arc::new(Semaphore::new(limits::LOG_READERS));
-        loop {
-            match self.link.stream(self.held()).await {
+        'open: loop {
+            let opened = tokio::select! {
+                opened = self.link.stream(self.held()) => opened,
+                () = self.reopen_stream.notified() => continue,
+            };
+            match opened {
                 Err(error) => self.link_failed("plan stream", &error),
                 Ok(mut messages) => {
-                    while let Some(message) = messages.next().await {
+                    while let Some(message) = tokio::select! {
+                        message = messages.next() => message,
+                        () = self.reopen_stream.notified() => continue 'open,
+                    } {
                         match message {
                             Ok(NodeMessage::Plan(plan)) => {
                                 backoff.reset();
@@ -44,7 +54,41 @@ impl Inner {
                     }
                 }
             }
-            sleep(jittered(backoff.next_wait())).await;
+            let _asked_or_due = timeout(jittered(backoff.next_wait()), self.reopen_stream.notified()).await;
+        }
+    }
+
+    /// After a boot, waits a short time for the current plan: other hosts may have replaced the instances of the stored
+    /// one. Errors do not end the wait, because the network often comes up after the agent.
+    pub(super) async fn await_current_plan(&self) {
+        let has_peers = |plan: &Arc<NodePlan>| !(plan.remote.ipv4.is_empty() && plan.remote.envs.is_empty());
+        if !self.plan.borrow().as_ref().is_some_and(has_peers) {
+            return;
+        }
+        let current = async {
+            let (mut plans, mut newest) = (self.plan.subscribe(), None);
+            loop {
+                match self.link.renew(&self.lease(None)).await {
+                    Ok(answer) if newest.is_none() => {
+                        newest = Some(answer.generation);
+                        if self.generation() < answer.generation {
+                            self.reopen_stream.notify_one();
+                        }
+                    }
+                    // The node stays online while its plan is on the way.
+                    Ok(_) => {}
+                    Err(error) => self.link_failed("lease", &error),
+                }
+                let is_current = plans.wait_for(|plan| {
+                    plan.as_ref().zip(newest).is_some_and(|(plan, newest)| plan.generation >= newest)
+                });
+                if timeout(jittered(Duration::from(limits::LEASE_RENEW) / 2), is_current).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        if timeout(limits::BOOT_PLAN_WAIT.into(), current).await.is_err() {
+            tracing::warn!(waited = %limits::BOOT_PLAN_WAIT, "no plan from a server; starting the stored one");
         }
     }
 
@@ -99,8 +143,6 @@ impl Inner {
     pub(super) async fn renew_leases(self: Arc<Self>) {
         let mut reconciled = self.is_reconciled.subscribe();
         reconciled.wait_for(|done| *done).await.expect("the sender lives in self");
-        // No route can use the port of the metrics.
-        let own: BTreeSet<u16> = self.config.metrics.iter().map(SocketAddr::port).collect();
         let mut sent: Option<(StoredImages, Instant)> = None;
         let mut backoff = Backoff::link();
         loop {
@@ -109,36 +151,46 @@ impl Inner {
                 *known == images && at.elapsed() < Duration::from(limits::IMAGES_REPORT_EVERY)
             };
             let new_images = (!sent.as_ref().is_some_and(is_known)).then_some(images);
-            let lease = Lease {
-                role: NodeRole::Agent,
-                generation: self.generation(),
-                held: Some(self.held()),
-                pressure: *self.pressure.borrow(),
-                running: self.running(),
-                notes: self.notes(),
-                draining: Vec::new(),
-                ports: Listening { own: own.clone(), certified: self.certified(), ..Listening::default() },
-                images: new_images.clone(),
-                volumes: Some(self.shared.volumes.measured()),
-            };
-            let mut pause = Duration::from(limits::LEASE_RENEW);
-            match self.link.renew(&lease).await {
-                Ok(_) => {
+            let lease = self.lease(new_images.clone());
+            let pause = match self.link.renew(&lease).await {
+                Ok(answer) => {
+                    // After a cut the stream waits for timeouts, while instances may run that were replaced.
+                    if !backoff.is_new() && answer.generation > self.generation() {
+                        self.reopen_stream.notify_one();
+                    }
                     backoff.reset();
                     *self.last_answer.lock() = Instant::now();
                     sent = new_images.map(|images| (images, Instant::now())).or(sent);
+                    answer.pause()
                 }
                 Err(error) => {
                     self.link_failed("lease", &error);
                     // Soon at first: a switch to another server has to fit into the lease.
-                    pause = jittered(backoff.next_wait().min(pause));
+                    jittered(backoff.next_wait().min(limits::LEASE_RENEW.into()))
                 }
-            }
+            };
             tokio::select! {
                 () = sleep(pause) => {}
                 () = self.renew_lease.notified() => {}
                 () = self.shared.volumes.room_changed.notified() => {}
             }
+        }
+    }
+
+    fn lease(&self, images: Option<StoredImages>) -> Lease {
+        // No route can use the port of the metrics.
+        let own = self.config.metrics.iter().map(SocketAddr::port).collect();
+        Lease {
+            role: NodeRole::Agent,
+            generation: self.generation(),
+            held: Some(self.held()),
+            pressure: *self.pressure.borrow(),
+            running: self.running(),
+            notes: self.notes(),
+            draining: Vec::new(),
+            ports: Listening { own, certified: self.certified(), ..Listening::default() },
+            images,
+            volumes: Some(self.shared.volumes.measured()),
         }
     }
 

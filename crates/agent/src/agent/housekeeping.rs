@@ -26,12 +26,13 @@ impl Inner {
         let mut reconciled = self.is_reconciled.subscribe();
         // Until then the resolver's data from the previous agent is more accurate.
         reconciled.wait_for(|done| *done).await.expect("the sender lives in self");
-        let mut plans = self.plan.subscribe();
+        let (mut plans, mut silent) = (self.plan.subscribe(), self.silent_hosts.subscribe());
         loop {
             plans.mark_unchanged();
             self.update_dns_table();
             tokio::select! {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
+                changed = silent.changed() => changed.expect("the sender lives in self"),
                 () = self.shared.changed.notified() => {}
                 () = sleep(Duration::from(limits::AGENT_RECONCILE)) => {}
             }
@@ -49,7 +50,8 @@ impl Inner {
         };
         let local = plan.iter().flat_map(|plan| &plan.instances).map(entry);
         let remote = plan.iter().flat_map(|plan| plan.remote.envs.values()).flat_map(Entry::of_remote);
-        let table = || Table { instances: local.chain(remote).collect() };
+        let table =
+            || Table { instances: local.chain(remote).collect() }.avoiding(&self.silent_hosts.borrow());
         if let Err(error) = shared.dns.update(table) {
             tracing::error!(%error, "cannot update the resolver of the instances; retrying");
         }

@@ -25,6 +25,7 @@ use crate::{
     logs::{self, Delivery},
     metrics::{self, Metrics},
     network::{Policy, ipam::RangeError, relay::RelaySupervisor},
+    overlay::SilentHosts,
     process::helper::Helper,
     runtime::{cgroup::Cgroups, container::Containers},
     secrets::Secrets,
@@ -115,6 +116,9 @@ struct Inner {
     reserve: Arc<Reserve>,
     /// Renews the lease immediately.
     renew_lease: Notify,
+    /// Opens a new plan stream immediately.
+    reopen_stream: Notify,
+    silent_hosts: SilentHosts,
     /// One for each external receiver of output.
     deliveries: Vec<Arc<Delivery>>,
     /// When the control plane answered last; at first the start of the agent.
@@ -157,9 +161,7 @@ impl Agent {
         let held = (config.node, plan.as_deref());
         let secrets = Arc::new(Secrets::open(&disk, &paths, held, Arc::clone(&link))?);
         let journal = Journal::open(Arc::clone(&disk), &config.data_dir, SystemClock.now())?;
-        if let Some(plan) = &plan {
-            journal.report_to(plan, SystemClock.now());
-        }
+        plan.iter().for_each(|plan| journal.report_to(plan, SystemClock.now()));
         let metrics = bind_metrics(config.metrics).await?;
         let pressure = watch::Sender::new(None);
         let policy = plan.as_deref().map(Policy::of).unwrap_or_default();
@@ -198,6 +200,8 @@ impl Agent {
             pressure,
             reserve,
             renew_lease: Notify::new(),
+            reopen_stream: Notify::new(),
+            silent_hosts: SilentHosts::default(),
             last_answer: Mutex::new(Instant::now()),
         };
         Ok(Self { inner: Arc::new(inner), metrics, _lock: lock })
@@ -211,6 +215,11 @@ impl Agent {
     /// Resources for instances: as configured, else those of the machine.
     pub fn capacity(&self) -> types::plan::Capacity {
         self.inner.config.capacity.unwrap_or_else(crate::host::capacity::capacity)
+    }
+
+    /// The hosts that internal names avoid, for the overlay to keep up to date.
+    pub fn silent_hosts(&self) -> SilentHosts {
+        self.inner.silent_hosts.clone()
     }
 
     /// Runs until `shutdown`. Instances keep running after that.
@@ -403,6 +412,9 @@ impl Inner {
         let mut tasks: JoinSet<()> = JoinSet::new();
         let mut owners: HashMap<Id, InstanceId> = HashMap::new();
         let mut containers = self.list_containers().await;
+        if containers.values().all(Option::is_none) {
+            self.await_current_plan().await;
+        }
         loop {
             let desired = plans.borrow_and_update().clone();
             match self.observe(&containers) {

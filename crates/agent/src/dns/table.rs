@@ -1,7 +1,10 @@
 //! The instances that the resolver knows.
 
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 use types::{Name, network::RemoteEnv, plan::InstanceSpec};
 
 /// The content of `table.json`, which the agent writes for the resolver.
@@ -65,6 +68,25 @@ pub(crate) enum Found {
 const TOP: &str = "internal";
 
 impl Table {
+    /// Takes the instances on `silent` hosts out of their names, unless their process has no other that is ready. A host
+    /// is given by its own address, the first of its /64.
+    pub(crate) fn avoiding(mut self, silent: &BTreeSet<Ipv6Addr>) -> Self {
+        if silent.is_empty() {
+            return self;
+        }
+        let is_silent = |entry: &Entry| match entry.addresses.first() {
+            Some(IpAddr::V6(own)) => silent.contains(&Ipv6Addr::from_bits(own.to_bits() >> 64 << 64 | 1)),
+            _ => false,
+        };
+        let process = |entry: &Entry| [&entry.org, &entry.app, &entry.env, &entry.process].map(Name::clone);
+        let answering = self.instances.iter().filter(|entry| entry.is_ready && !is_silent(entry));
+        let answering: BTreeSet<_> = answering.map(process).collect();
+        for entry in &mut self.instances {
+            entry.is_ready &= !(is_silent(entry) && answering.contains(&process(entry)));
+        }
+        self
+    }
+
     /// The instance with this address.
     pub(crate) fn at(&self, address: IpAddr) -> Option<&Entry> {
         self.instances.iter().find(|entry| entry.addresses.contains(&address))
@@ -122,6 +144,20 @@ pub(super) mod tests {
             addresses: addresses.iter().map(|text| text.parse().expect("an address")).collect(),
             is_ready,
         }
+    }
+
+    #[test]
+    fn a_silent_host_is_avoided_only_while_another_has_a_ready_instance() {
+        let instances = vec![
+            entry("acme/shop/prod/web", &["fd00:0:0:1::7"], true),
+            entry("acme/shop/prod/web", &["fd00:0:0:2::7", "10.0.2.7"], true),
+            entry("acme/shop/prod/db", &["fd00:0:0:1::8"], false),
+            entry("acme/shop/prod/db", &["fd00:0:0:2::8"], true),
+            entry("acme/shop/test/web", &["fd00:0:0:2::9"], true),
+        ];
+        let table = Table { instances }.avoiding(&["fd00:0:0:2::1".parse().expect("an address")].into());
+        let ready: Vec<bool> = table.instances.iter().map(|entry| entry.is_ready).collect();
+        assert_eq!(ready, [true, false, false, true, true]);
     }
 
     #[test]

@@ -188,6 +188,7 @@ impl ControlLink for Arc<Control> {
             cluster: "test".into(),
             servers: Vec::new(),
             reserved: None,
+            renew_in: None,
         })
     }
 

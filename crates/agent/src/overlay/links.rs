@@ -53,7 +53,12 @@ impl LinkState {
 
     /// Whether the last probes were all lost.
     pub(super) fn is_down(&self) -> bool {
-        self.probes.iter().take_while(|probe| probe.is_none()).count() >= limits::OVERLAY_DOWN_AFTER
+        self.lost_in_a_row() >= limits::OVERLAY_DOWN_AFTER
+    }
+
+    /// How many probes were lost since the last answer.
+    pub(super) fn lost_in_a_row(&self) -> usize {
+        self.probes.iter().take_while(|probe| probe.is_none()).count()
     }
 
     /// Whether the first probes of a new link were lost, and it is not down yet.

@@ -14,14 +14,16 @@ mod keys;
 mod links;
 mod ping;
 mod routes;
+mod tun;
 mod tunnel;
 mod wireguard;
 
 use api::{ClientError, NodeClient, OverlayReport};
 use rt::RealDisk;
 use std::{
+    collections::BTreeSet,
     io,
-    net::SocketAddr,
+    net::{Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -33,6 +35,9 @@ use types::{NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
 
 /// The file with the plan.
 const PLAN: &str = "plan.json";
+
+/// The overlay addresses of the hosts that do not answer probes.
+pub type SilentHosts = watch::Sender<BTreeSet<Ipv6Addr>>;
 
 /// The settings of a node's overlay.
 #[derive(Clone, Debug)]
@@ -47,6 +52,8 @@ pub struct OverlayConfig {
     pub port: u16,
     /// The endpoint for peers; detected if there is none.
     pub advertise: Option<SocketAddr>,
+    /// Where the results of probes go.
+    pub silent_hosts: SilentHosts,
 }
 
 /// The overlay of one node.
@@ -83,7 +90,7 @@ impl Overlay {
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = follow(&config, &client, &plans) => {}
-            () = maintain(tunnel, &client, plans.subscribe(), &reports) => {}
+            () = maintain(tunnel, &client, plans.subscribe(), &reports, &config.silent_hosts) => {}
             () = report(&client, plans.subscribe(), reports.subscribe()) => {}
         }
     }
@@ -159,6 +166,7 @@ async fn maintain(
     client: &NodeClient,
     mut plans: Plans,
     reports: &watch::Sender<OverlayReport>,
+    silent_hosts: &SilentHosts,
 ) {
     loop {
         let plan = plans.borrow_and_update().clone();
@@ -170,6 +178,10 @@ async fn maintain(
         let next_check = Instant::now() + limits::OVERLAY_CHECK.into();
         loop {
             reports.send_replace(tunnel.report(&plan));
+            let silent = tunnel.silent_hosts(&plan);
+            if *silent_hosts.borrow() != silent {
+                silent_hosts.send_replace(silent);
+            }
             let is_due = tokio::select! {
                 _ = plans.changed() => true,
                 is_due = tunnel.probe(&plan) => is_due,
@@ -193,9 +205,7 @@ async fn report(client: &NodeClient, plans: Plans, mut reports: watch::Receiver<
     };
     let mut sent = OverlayReport::default();
     loop {
-        let peers = plans.borrow().as_ref().map_or(0, |plan| plan.peers.len() as u32);
-        let interval =
-            Duration::from(limits::OVERLAY_CHECK) + Duration::from(limits::OVERLAY_REPORT_PER_PEER) * peers;
+        let interval = OverlayReport::interval(plans.borrow().as_ref().map_or(0, |plan| plan.peers.len()));
         let has_news = async { drop(reports.wait_for(|report| news(report) != news(&sent)).await) };
         let _news_or_due = tokio::time::timeout(interval, has_news).await;
         let report = reports.borrow().clone();

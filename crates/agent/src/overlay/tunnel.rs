@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{Ipv6Addr, SocketAddr},
     time::Duration,
 };
 use tokio::time::Instant;
@@ -234,6 +234,14 @@ impl Tunnel {
         }
         tokio::time::sleep_until(end).await;
         ids.iter().any(|id| self.links[id].is_starting()) || self.error.is_none() && !veth::exists(&self.name)
+    }
+
+    /// The addresses of the peers that have stopped answering. A node outside the overlay never answers probes.
+    pub(super) fn silent_hosts(&self, plan: &OverlayPlan) -> BTreeSet<Ipv6Addr> {
+        let silent =
+            self.links.iter().filter(|(_, link)| link.lost_in_a_row() >= limits::OVERLAY_AVOID_AFTER);
+        let peers = silent.map(|(id, _)| &plan.peers[id]).filter(|peer| peer.announced.is_some());
+        peers.map(|peer| peer.address).collect()
     }
 
     /// The state for the server. It has the key and endpoint only until they are in the plan.

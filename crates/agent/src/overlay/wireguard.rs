@@ -1,7 +1,7 @@
 //! The WireGuard interface: the kernel's, or else a detached `wireguard-go`, which ends when its interface is deleted.
 //! Both are configured with `wg`.
 
-use super::keys::KeyPair;
+use super::{keys::KeyPair, tun};
 use crate::{
     host::preflight,
     network::veth,
@@ -13,12 +13,13 @@ use crate::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
+    fs::File,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::{process::Child, time::Instant};
 use types::limits;
 
 fn find(tool: &'static str, package: &'static str) -> Result<PathBuf, ToolError> {
@@ -46,13 +47,30 @@ pub(super) async fn create(name: &str, port: u16, log: &Path) -> Result<(), Tool
         tracing::info!(interface = name, "created the tunnel with the kernel's WireGuard");
         return Ok(());
     };
+    let mut child = start(name, log, None).await?;
+    let no_gro = |error: &std::io::Error| tracing::warn!(%error, "the tunnel has no GRO, and is slower");
+    if tun::has_packet_header(name).inspect_err(no_gro).unwrap_or(false) {
+        let _ended_already = child.kill().await;
+        // `wg` deletes a stale socket, and could hit the new one instead.
+        let _missing = std::fs::remove_file(format!("/var/run/wireguard/{name}.sock"));
+        child = start(name, log, tun::create(name).inspect_err(no_gro).ok()).await?;
+    }
+    tracing::info!(interface = name, kernel = refusal.output, "created the tunnel with wireguard-go");
+    // Reaps it if it ends while this process runs.
+    tokio::spawn(async move { child.wait().await });
+    Ok(())
+}
+
+/// Starts `wireguard-go`, and waits until it answers. Without a `device` it creates one.
+async fn start(name: &str, log: &Path, device: Option<File>) -> Result<Child, ToolError> {
     let failed = |error: &dyn std::fmt::Display| ToolError::new("wireguard-go", error);
     let mut command = detached::command(find("wireguard-go", "wireguard-go")?);
     // It also starts on a full or read-only disk.
-    let output = std::fs::File::create(log).map_or_else(|_| Stdio::null(), Stdio::from);
+    let output = File::create(log).map_or_else(|_| Stdio::null(), Stdio::from);
     command.args(["--foreground", name]).env("WG_PROCESS_FOREGROUND", "1").current_dir("/");
     let mut child = command
-        .stdin(Stdio::null())
+        .envs(device.as_ref().map(|_| ("WG_TUN_FD", "0")))
+        .stdin(device.map_or_else(Stdio::null, Stdio::from))
         .stdout(output)
         .stderr(Stdio::null())
         .spawn()
@@ -66,10 +84,7 @@ pub(super) async fn create(name: &str, port: u16, log: &Path) -> Result<(), Tool
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    tracing::info!(interface = name, kernel = refusal.output, "created the tunnel with wireguard-go");
-    // Reaps it if it ends while this process runs.
-    tokio::spawn(async move { child.wait().await });
-    Ok(())
+    Ok(child)
 }
 
 /// A peer as the interface has it, or should have it.

@@ -159,6 +159,8 @@ pub(crate) struct Wire {
     http: reqwest::Client,
     /// For event streams, with a read timeout.
     streams: reqwest::Client,
+    /// Keeps its connections open; see [`Self::keeping`].
+    kept: Option<reqwest::Client>,
 }
 
 impl std::fmt::Debug for Wire {
@@ -183,6 +185,7 @@ impl Wire {
         Ok(Self {
             http: build(builder()?)?,
             streams: build(builder()?.read_timeout(limits::STREAM_SILENCE.into()))?,
+            kept: None,
             server,
             pin,
             local,
@@ -201,6 +204,24 @@ impl Wire {
     /// A call with a timeout.
     pub(crate) fn call(&self, method: Method, path: &str) -> RequestBuilder {
         self.open(method, path).timeout(self.timeout)
+    }
+
+    /// Keeps the connections of [`Self::repeated`] calls open: one for a long poll, and one for the others.
+    pub(crate) fn keeping(self) -> Result<Self, ClientError> {
+        let kept = builder(self.pin, self.local.as_deref().map(|(_, socket)| socket)).and_then(|builder| {
+            let idle = Duration::from(limits::NODE_CONNECTION_IDLE);
+            let builder = builder.pool_max_idle_per_host(2).pool_idle_timeout(idle);
+            builder.build().map_err(|error| innermost(&error))
+        });
+        let kept = kept.map_err(|why| ClientError::NotSent { server: self.server.clone(), why })?;
+        Ok(Self { kept: Some(kept), ..self })
+    }
+
+    /// A call that is repeated all the time, so that a TLS handshake would be most of its cost. Others get a new
+    /// connection: on an old one, a failure never proves that nothing was sent.
+    pub(crate) fn repeated(&self, method: Method, path: &str) -> RequestBuilder {
+        let http = self.kept.as_ref().unwrap_or(&self.http);
+        self.dress(http.request(method, format!("{}{path}", self.server))).timeout(self.timeout)
     }
 
     /// A call without a timeout, for streamed bodies and answers.

@@ -65,7 +65,7 @@ operations! {
     /// List the environments of an app
     ENVS: List<EnvRow> = list("/v1/orgs/{org}/apps/{app}/envs", Read);
     /// Get the status of an environment
-    ENV: One<EnvStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}");
+    ENV: One<EnvStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}").by_leader_first();
     /// Delete an environment and its contents
     ENV_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/delete");
     /// Scale a process
@@ -79,13 +79,16 @@ operations! {
     /// List releases, newest first
     RELEASES: List<ReleaseRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/releases", Read);
     /// List deploys, newest first
-    DEPLOYS: List<DeployRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/deploys", Read);
+    DEPLOYS: List<DeployRow> =
+        list("/v1/orgs/{org}/apps/{app}/envs/{env}/deploys", Read).by_leader_first();
     /// Get a deploy
-    DEPLOY_ONE: One<DeployRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/deploys/{deploy}");
+    DEPLOY_ONE: One<DeployRow> =
+        one("/v1/orgs/{org}/apps/{app}/envs/{env}/deploys/{deploy}").by_leader_first();
     /// List instances
-    INSTANCES: List<InstanceRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/instances", Read);
+    INSTANCES: List<InstanceRow> =
+        list("/v1/orgs/{org}/apps/{app}/envs/{env}/instances", Read).by_leader_first();
     /// Explain the state of an environment
-    EXPLAIN: One<Explanation> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/explain");
+    EXPLAIN: One<Explanation> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/explain").by_leader_first();
     /// List secret names and the version that each instance has
     SECRETS: One<SecretsStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets");
     /// Set and unset secrets atomically
@@ -139,7 +142,7 @@ operations! {
     /// Change the URL or the password of a store that holds backups
     BACKUP_STORE_REPLACE: Act<crate::BackupStoreReplaceRequest> = guarded("/v1/orgs/{org}/backup-store/replace");
     /// List the routes of an org
-    ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read);
+    ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read).by_leader_first();
     /// Get the hosts of an org's routes and the addresses of the edges
     DNS: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns", May(Read)).by_leader();
     /// Look up those hosts and connect to those edges from the server
@@ -159,9 +162,9 @@ operations! {
         log("/v1/orgs/{org}/instances/{id}/logs", ReadLogs)
             .query(&["tail", "follow", "lines", "previous", "since", "stream", "env", "node"]);
     /// List nodes
-    NODES: List<NodeRow> = list("/v1/nodes", ReadServer);
+    NODES: List<NodeRow> = list("/v1/nodes", ReadServer).by_leader_first();
     /// List images and their disk usage on nodes
-    IMAGES: List<NodeImages> = list("/v1/images", ReadServer);
+    IMAGES: List<NodeImages> = list("/v1/images", ReadServer).by_leader_first();
     /// Drain a node
     NODE_DRAIN: Order = order("/v1/nodes/{node}/drain", Operate);
     /// Change the labels or the drain limit of a node

@@ -114,6 +114,8 @@ pub enum ServedBy {
     Asked,
     /// Any server whose data is fresh enough.
     Any,
+    /// The leader, because only it has the leases of nodes. If it does not answer, as [`Self::Any`].
+    LeaderFirst,
     /// The leader.
     Leader,
 }
@@ -390,6 +392,11 @@ impl<I, O> Operation<I, O> {
 
     pub(crate) const fn by_asked(mut self) -> Self {
         self.declared.served_by = ServedBy::Asked;
+        self
+    }
+
+    pub(crate) const fn by_leader_first(mut self) -> Self {
+        self.declared.served_by = ServedBy::LeaderFirst;
         self
     }
 

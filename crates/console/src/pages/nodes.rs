@@ -57,6 +57,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
         let forms = Forms::default().choices("node", names);
         html! {
             h1 { "Nodes" }
+            @if let Some(why) = nodes.rows.iter().find_map(|node| node.unknown.as_ref()) { p { "Note: " (why) } }
             (hosts::drawing(&nodes.rows))
             (table("nodes", "Nodes", "none", &nodes.rows, &[
                 ("Node", &|node| html! { (node.name) br; span .id { (node.id) } }),
@@ -72,7 +73,10 @@ pub(crate) async fn show(page: PageContext) -> Response {
                 }),
                 ("Memory allocated", &|node| html! { (size(node.used.memory)) " of " (size(node.capacity.memory)) }),
                 ("CPU allocated", &|node| html! { (node.used.cpu) " of " (node.capacity.cpu) }),
-                ("Last heartbeat", &|node| maybe_time(node.last_seen, page.now, "none since this server started")),
+                ("Last heartbeat", &|node| match node.unknown {
+                    Some(_) => html! { "unknown" },
+                    None => maybe_time(node.last_seen, page.now, "none since this server started"),
+                }),
                 ("Plan, applied", &|node| html! {
                     "agent " (node.generation) ", " (or_dash(node.acknowledged)) br;
                     "edge " (or_dash(node.edge_acknowledged))
@@ -82,6 +86,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
                     @if let Some(foreign) = &node.apart { (foreign) }
                     @if let Some(why) = &node.overlay_error { " no overlay: " (why) }
                     @if let Some(unknown) = &node.unknown_volumes { " " (unknown) }
+                    @else if node.unknown.is_some() { "unknown" }
                     @else if node.pressure.is_none() && node.apart.is_none() && node.overlay_error.is_none() { "none" }
                 }),
             ]))

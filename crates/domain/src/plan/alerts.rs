@@ -45,14 +45,16 @@ pub fn alert(state: &State, alert: Alert, findings: impl IntoIterator<Item = Str
     Some(Step { command: Command::Scheduler(command), cause: state.head, why: alert.name().to_owned() })
 }
 
-/// Silent edges of nodes that are not offline. A restart of an edge raises nothing.
+/// Silent edges of nodes that are not offline. A restart of an edge raises nothing, nor does its first start.
 fn edges_down(state: &State, observed: &Observed, now: Timestamp) -> Vec<String> {
     let down = state.nodes.iter().filter(|(id, node)| {
         let edge = observed.edge(**id);
+        let has_just_joined = (id.time()..id.time().plus(limits::LEASE_OFFLINE)).contains(&now);
         node.roles.contains(&NodeRole::Edge)
             && (node.state, node.health) == (NodeState::Active, NodeHealth::Reachable)
             && now >= observed.expiry(edge).max(observed.last(edge).plus(limits::LEASE_OFFLINE))
             && now < observed.expiry(observed.agent(**id))
+            && !has_just_joined
     });
     down.map(|(_, node)| format!("the edge of {} does not renew its lease", node.name)).collect()
 }

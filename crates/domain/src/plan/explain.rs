@@ -206,8 +206,9 @@ pub(super) fn waiting(survey: &Survey<'_>) -> String {
             .iter()
             .filter(|(_, group)| group.declared && !group.is_rolled(survey.now))
             .map(|(name, group)| {
+                let count = format!("{name}: {} of {} available", group.kept_available(), group.desired);
                 let why = troubles(survey, name, group).join("; ");
-                format!("{name}: {} of {} available: {why}", group.kept_available(), group.desired)
+                if why.is_empty() { count } else { format!("{count}: {why}") }
             })
             .collect(),
     };
@@ -422,8 +423,18 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
         let Some(node) = survey.state.nodes.get(&id) else { continue };
         let pressure = survey.observed.agent(id).and_then(|seen| seen.pressure);
         let apart = survey.observed.nodes.get(&id).and_then(|seen| seen.apart.clone());
+        let mut own = survey.state.volumes.of_env(survey.env_id);
+        let has_volumes = own.any(|(_, volume)| volume.node == id && volume.is_current());
+        // The environment does not need the node any more, which may stay offline for good.
+        let is_replaced = node.health == NodeHealth::Offline
+            && apart.is_none()
+            && !has_volumes
+            && !survey.state.instances_on(id).any(|(_, it)| it.env == survey.env_id && it.is_live());
         let (actual, mut why) = match (node.health, node.state, pressure) {
             _ if apart.is_some() => ("apart".to_owned(), apart.unwrap_or_default()),
+            _ if is_replaced => {
+                ("offline".to_owned(), "its old instances are stopped when it returns".to_owned())
+            }
             (NodeHealth::Offline, _, _) => {
                 let hold = move_hold(survey.state, survey.observed, (survey.env_id, id), survey.now);
                 let lost = "its instances are replaced where there is room".to_owned();
@@ -444,12 +455,11 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
             _ => continue,
         };
         let moves = node.health == NodeHealth::Offline || node.state != NodeState::Active;
-        let mut own = survey.state.volumes.of_env(survey.env_id);
-        if moves && own.any(|(_, volume)| volume.node == id && volume.is_current()) {
+        if moves && has_volumes {
             why.push_str("; processes with volumes there are not started elsewhere");
         }
         lines.push(Difference {
-            severity: Severity::Problem,
+            severity: if is_replaced { Severity::Info } else { Severity::Problem },
             subject: format!("node {}", node.name),
             desired: "well".to_owned(),
             actual,

@@ -100,8 +100,15 @@ fn one_of_two_hosts_is_replaced_when_its_lease_ends_and_routed_to_until_then() {
     seconds(&mut world, 1);
     assert_eq!(placed(&world), 3);
     assert!(routed(&world).contains(&a), "it may only be cut off from the control plane");
+    assert!(explained(&world).contains("Problem, subject: \"node a\""), "{}", explained(&world));
     seconds(&mut world, 4);
     assert_eq!(routed(&world), [b, b], "its edge is not waited for");
+    seconds(&mut world, 4);
+    let said = explained(&world);
+    assert!(
+        said.contains("node a") && !said.contains("Problem"),
+        "it has converged without the node: {said}"
+    );
     power(&mut world, a, true);
     for _ in 0..5 {
         seconds(&mut world, 1);
@@ -253,6 +260,19 @@ fn moves_stop_at_the_limit_of_the_hour_which_alerts() {
     world.wait(limits::MOVE_WINDOW);
     seconds(&mut world, 1);
     assert_eq!((flap(&mut world), raised(&world)), (10, vec![]));
+}
+
+#[test]
+fn the_edge_of_a_host_that_has_just_joined_gets_time_to_start() {
+    let (mut world, _) = hosts(["a", "b"], 512, web(2));
+    seconds(&mut world, 60);
+    let new = world.node("c", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(512));
+    world.machines.get_mut(&new).expect("known").roles.remove(&NodeRole::Edge);
+    world.observed.nodes.get_mut(&new).expect("heard").edge = None;
+    seconds(&mut world, 29);
+    assert_eq!(raised(&world), []);
+    seconds(&mut world, 2);
+    assert_eq!(raised(&world), [Alert::EdgeDown]);
 }
 
 #[test]

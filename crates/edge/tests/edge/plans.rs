@@ -262,3 +262,15 @@ async fn only_removed_ports_are_closed() {
     drop(on_gone);
     edge.stop().await;
 }
+
+#[tokio::test]
+async fn a_stream_that_hangs_since_a_cut_is_replaced_when_a_lease_gets_through() {
+    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
+    control.set_up(false);
+    control.hangs.store(true, SeqCst);
+    control.publish(plan(1, Vec::new()));
+    let edge = start(config(dir.path()), Some(&control));
+    until("the request hangs", || !control.hangs.load(SeqCst)).await;
+    control.set_up(true);
+    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
+}

@@ -52,6 +52,8 @@ pub struct Control {
     pub certificates: Mutex<Vec<CertifiedKey>>,
     pub up: AtomicBool,
     pub streams: AtomicU64,
+    /// The next request for a stream is never answered.
+    pub hangs: AtomicBool,
 }
 
 impl Control {
@@ -63,6 +65,7 @@ impl Control {
             certificates: Mutex::default(),
             up: AtomicBool::new(true),
             streams: AtomicU64::new(0),
+            hangs: AtomicBool::new(false),
         })
     }
 
@@ -96,6 +99,9 @@ pub struct ToControl(pub Arc<Control>);
 impl ControlLink for ToControl {
     fn plans(&self, held: types::history::Held) -> BoxFuture<'_, Result<Plans, ClientError>> {
         async move {
+            if self.0.hangs.swap(false, SeqCst) {
+                return std::future::pending().await;
+            }
             if !self.0.up.load(SeqCst) {
                 return Err(unreachable("the control plane is away"));
             }
@@ -139,6 +145,7 @@ impl ControlLink for ToControl {
                 cluster: "test".into(),
                 servers: Vec::new(),
                 reserved: self.0.reserved.lock().expect("not poisoned").clone(),
+                renew_in: None,
             })
         }
         .boxed()

@@ -141,15 +141,11 @@ async fn confirm_lost(context: &Context, nodes: Vec<String>, why: OptionalReason
 }
 
 async fn list(context: &Context) -> Result<(), Failure> {
-    let mut rows = context.rows(routes::NODES, &[]).await?;
-    // Only the leader gets leases. Without one, or with --stale, what this server knows has to do.
-    let is_unheard = rows.iter().any(|row| row.last_seen.is_none() || row.state == "suspected");
-    if is_unheard && context.client.age().is_none() {
-        rows = context.rows_with(routes::NODES, &[], &[("consistency", "leader")]).await.unwrap_or(rows);
-    }
+    let rows = context.rows(routes::NODES, &[]).await?;
     output::rows(context.form, &rows, context.client.time());
     super::links::print_errors(context, &rows);
-    if let Some(why) = rows.iter().find_map(|row| row.held.as_ref()) {
+    let held = rows.iter().find_map(|row| row.held.as_ref());
+    for why in rows.iter().find_map(|row| row.unknown.as_ref()).into_iter().chain(held) {
         context.form.note(&format!("note: {why}"));
     }
     for unknown in rows.iter().filter_map(|row| row.unknown_volumes.as_ref()) {

@@ -3,7 +3,7 @@
 use super::{
     identity::{NewNode, NodeArgs},
     options::{EgressArgs, InstancesArgs},
-    overlay::OverlayArgs,
+    overlay::{self, OverlayArgs},
     process, sd_notify,
 };
 use crate::{args::Global, failure::Failure};
@@ -66,11 +66,10 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     let agent = agent.map_err(|error| Failure::cannot_start(process::whole(&error), None))?;
     // Before instances start, so that none sends to another host unencrypted.
     if has_overlay {
-        args.overlay.start((identity.node, NodeRole::Agent), &data_dir, client, shutdown.clone()).await;
+        let role = (identity.node, NodeRole::Agent);
+        args.overlay.start(role, &data_dir, client, agent.silent_hosts(), shutdown.clone()).await;
     } else {
-        tracing::warn!(
-            "this host keeps its own routing because of --edge; pass --advertise to enter the overlay"
-        );
+        rt::spawn(shutdown.clone().run_until_cancelled_owned(overlay::report_outside(client)));
     }
     tracing::info!(node = %identity.node, "the agent is running");
     sd_notify::ready("running; instances keep running when this service stops");

@@ -44,7 +44,8 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
     };
     let edge = Edge::start(config, Arc::new(rt::RealDisk), Some(client.clone()))
         .map_err(|error| start_failure(&error))?;
-    args.overlay.start((identity.node, NodeRole::Edge), &data_dir, client, shutdown.clone()).await;
+    let role = (identity.node, NodeRole::Edge);
+    args.overlay.start(role, &data_dir, client, agent::SilentHosts::default(), shutdown.clone()).await;
     tracing::info!(node = %identity.node, tls = %args.routing.tls_listen, "the edge is running");
     sd_notify::ready("serving");
     edge.run(shutdown).await;

@@ -69,7 +69,13 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
     match role {
         Role::Up(args) => up::run(*args, global, command_line),
         Role::Join(args) => join::run(*args, &global, command_line),
-        Role::Server(args) => rt::block_on(&process::runtime()?, server::run(args)),
+        Role::Server(args) => {
+            let runtime = process::runtime()?;
+            let ended = rt::block_on(&runtime, server::run(args));
+            // Dropping it would wait for every blocking thread, also for that of a planner which hangs.
+            runtime.shutdown_timeout(types::limits::SERVER_DRAIN.into());
+            ended
+        }
         Role::Agent(args) => rt::block_on(&process::runtime()?, agent::run(args, global)),
         Role::Edge(args) => rt::block_on(&process::edge_runtime()?, edge::run(args, global)),
         Role::Resolver { directory } => helper(::agent::resolve(&directory)),

@@ -204,7 +204,7 @@ pub struct InstancesArgs {
     /// machine does not use]
     #[arg(long, env = "HOLDFAST_INSTANCE_RANGE", value_name = "NETWORK")]
     pub instance_range: Option<Ipv4Net>,
-    /// The IPv6 address of an edge on another machine that may connect to the instances; can be repeated
+    /// The IPv6 address of an edge on another machine that may connect to the instances, unencrypted; can be repeated
     #[arg(long = "edge", env = "HOLDFAST_EDGES", value_name = "ADDRESS", value_delimiter = ',')]
     pub edges: Vec<Ipv6Addr>,
     /// A TCP service of this machine that instances may connect to; can be repeated. All others are blocked

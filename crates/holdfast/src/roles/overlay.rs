@@ -1,7 +1,7 @@
 //! The overlay network as a part of the roles `agent` and `edge`.
 
-use agent::{Overlay, OverlayConfig};
-use api::NodeClient;
+use agent::{Overlay, OverlayConfig, SilentHosts};
+use api::{NodeClient, OverlayReport};
 use clap::Args;
 use std::{
     net::{IpAddr, Ipv6Addr, SocketAddr},
@@ -37,6 +37,18 @@ fn endpoint(text: &str) -> Result<(IpAddr, Option<u16>), &'static str> {
 /// The directory of the overlay in the data directory of a role.
 const DIRECTORY: &str = "overlay";
 
+/// Reports that this agent is outside the overlay. Never returns: a new leader knows no earlier report.
+pub async fn report_outside(client: Arc<NodeClient>) {
+    tracing::warn!("this host is outside the overlay: {}", OverlayReport::OUTSIDE);
+    let report = OverlayReport { error: Some(OverlayReport::OUTSIDE.to_owned()), ..OverlayReport::default() };
+    loop {
+        if let Err(error) = client.overlay_report(&report).await {
+            tracing::debug!(%error, "the state of the overlay was not reported");
+        }
+        tokio::time::sleep(limits::OVERLAY_CHECK.into()).await;
+    }
+}
+
 impl OverlayArgs {
     /// Whether an agent runs the overlay. One with `--edge` is reached by routes of its operator, which a tunnel would
     /// replace, perhaps with a blocked port. It enters the overlay only with `--advertise`, and then stays.
@@ -50,11 +62,13 @@ impl OverlayArgs {
         (node, role): (NodeId, NodeRole),
         data_dir: &Path,
         client: Arc<NodeClient>,
+        silent_hosts: SilentHosts,
         shutdown: CancellationToken,
     ) {
         let port = self.overlay_port;
         let advertise = self.advertise.map(|(ip, named)| SocketAddr::new(ip, named.unwrap_or(port)));
-        let config = OverlayConfig { directory: data_dir.join(DIRECTORY), node, role, port, advertise };
+        let directory = data_dir.join(DIRECTORY);
+        let config = OverlayConfig { directory, node, role, port, advertise, silent_hosts };
         rt::spawn(Overlay::start(config, client).await.run(shutdown));
     }
 }

@@ -35,7 +35,7 @@ struct Read {
 fn read(host: &Host, token: &str) -> Result<Answer, Lost> {
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str())];
-    let call = Call { method: "GET", path: "/v1/nodes", headers: &headers, body: None };
+    let call = Call { method: "GET", path: "/v1/tokens", headers: &headers, body: None };
     wire::call(host, &call, SOON)
 }
 

@@ -58,9 +58,9 @@ fn a_cluster_of_three_forms_serves_and_forwards() {
 
 fn reads_are_labelled(cluster: &Cluster, leader: usize, follower: usize) {
     let read = |at, path: &str| cluster.get(at, path).expect("an answer");
-    let own = read(leader, "/v1/nodes");
+    let own = read(leader, "/v1/tokens");
     assert_eq!((own.status, own.header("holdfast-age")), (200, None), "{own:?}");
-    let copy = read(follower, "/v1/nodes");
+    let copy = read(follower, "/v1/tokens");
     let age: u64 = copy.header("holdfast-age").expect("an age").parse().expect("milliseconds");
     assert!(copy.status == 200 && age < 10_000, "{copy:?}");
     for consistency in ["leader", "linearizable", "stale"] {

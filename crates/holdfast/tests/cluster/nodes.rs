@@ -6,9 +6,9 @@ use demo::{Process, wait_for};
 /// The machine of the node; members are on the others.
 const OUTPOST: usize = 3;
 
-/// The newest plan that the node's edge said it acts on, as this member knows it.
-fn acts_on(cluster: &Cluster, leader: usize) -> Option<u64> {
-    let page = cluster.get(leader, "/v1/nodes").ok()?.body;
+/// The newest plan that the node's edge said it acts on, as this member answers.
+fn acts_on(cluster: &Cluster, at: usize) -> Option<u64> {
+    let page = cluster.get(at, "/v1/nodes").ok()?.body;
     let row = page["rows"].as_array()?.iter().find(|row| row["name"] == "outpost")?.clone();
     row["edge_acknowledged"].as_u64()
 }
@@ -60,4 +60,16 @@ fn fm_h1_a_node_whose_server_is_gone_for_good_is_told_what_is_new_by_another() {
     ask(&["nodes", "activate", "outpost"]);
     let _process = edge(&cluster, &[]);
     wait_for("a plan after a restart", SOON, || newer(disabled)).expect("it went over again");
+
+    // A follower gets no leases. It asks the leader, and says what it does not know when there is none.
+    let follower = if leader == 1 { 2 } else { 1 };
+    wait_for("the lease at a follower", SOON, || acts_on(&cluster, follower)).expect("the leader answers");
+    cluster.kill(leader);
+    let server = format!("{}#{pin}", cluster.api(follower));
+    let said =
+        cluster.cli(follower, &["nodes", "--stale", "--server", &server]).executed().expect("an answer");
+    assert!(said.stdout.contains("unknown") && said.stderr.contains("only the leader knows"), "{said:?}");
+    // A plain read is answered until the data is too old for any read.
+    let plain = cluster.get(follower, "/v1/nodes").expect("an answer");
+    assert!(plain.body["rows"][0]["unknown"].is_string() || plain.code() == "no_quorum", "{plain:?}");
 }

@@ -37,7 +37,7 @@ fn lose_an_edge(page: &mut Page) -> Outcome {
     scene.wait_state(1, "active")?;
 
     // A deploy does not wait for an edge that is cut off, which catches up afterwards.
-    for (way, version) in [(Way::In, "v2"), (Way::Out, "v1")] {
+    for (way, version) in [(Way::In, "v2"), (Way::Out, "v1"), (Way::Both, "v2")] {
         scene.hosts.cut(1, Traffic::All, way);
         scene.wait_state(1, "offline")?;
         scene.hosts.apply(&scene.manifest(version, ""), &[])?.executed()?;

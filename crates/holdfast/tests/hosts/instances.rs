@@ -22,17 +22,17 @@ const HTTP: u16 = 8080;
 const IPV4_ONLY: u16 = 9000;
 /// The types of DNS records.
 const A: u8 = 1;
-const AAAA: u8 = 28;
+pub const AAAA: u8 = 28;
 
 /// A running instance.
 #[derive(Clone, Copy)]
-struct Instance {
+pub struct Instance {
     pid: u32,
-    address: Ipv6Addr,
+    pub address: Ipv6Addr,
 }
 
 impl Instance {
-    fn find(hosts: &Hosts, app: &str, at: usize) -> Outcome<Self> {
+    pub fn find(hosts: &Hosts, app: &str, at: usize) -> Outcome<Self> {
         hosts.wait(&format!("an instance of {app} on host {at}"), || {
             let rows = hosts.instances(app).ok()?;
             hosts.running(at).iter().find_map(|running| {
@@ -57,7 +57,7 @@ impl Instance {
     }
 
     /// The addresses that its resolver answers with.
-    fn resolve(self, name: &str, kind: u8) -> BTreeSet<IpAddr> {
+    pub fn resolve(self, name: &str, kind: u8) -> BTreeSet<IpAddr> {
         let settings =
             fs::read_to_string(format!("/proc/{}/root/etc/resolv.conf", self.pid)).expect("a file");
         let resolver: Ipv4Addr =
@@ -128,6 +128,22 @@ fn assert_overlap_is_refused(hosts: &Hosts) -> Outcome {
     Ok(())
 }
 
+/// Deletes the tunnel of host 0. Packets of an instance, or of the host as from its edge, take no default route.
+fn assert_nothing_leaves_without_the_tunnel(hosts: &Hosts, from: Instance, to: [SocketAddr; 2]) -> Outcome {
+    let (host, timeout) = (hosts.host(0), Duration::from_millis(500));
+    host.shell("ip link del $(ip -brief link | grep -o '^hfw[0-9a-f]*'); ip -6 route add default dev eth0")?;
+    host.nft("add chain inet cut leaks { type filter hook postrouting priority 500; }");
+    for to in to {
+        let family = if to.is_ipv4() { "ip" } else { "ip6" };
+        host.nft(&format!("add rule inet cut leaks oifname eth0 {family} daddr {} counter", to.ip()));
+        assert!(from.connect(to, timeout).is_err());
+        assert!(host.inside(|| TcpStream::connect_timeout(&to, timeout)).is_err());
+    }
+    let leaks = host.shell("nft list chain inet cut leaks")?;
+    assert_eq!(leaks.matches("counter packets 0 ").count(), 2, "{leaks}");
+    Ok(())
+}
+
 #[test]
 fn instances_on_two_hosts_find_each_other_and_stay_isolated() -> Outcome {
     let dir = directory();
@@ -184,5 +200,5 @@ fn instances_on_two_hosts_find_each_other_and_stay_isolated() -> Outcome {
         assert_eq!(blog.connect(to, Duration::from_secs(1)), Err(ErrorKind::TimedOut), "to {to}");
     }
     assert_eq!(shop.connect(service, Hosts::SOON), Err(ErrorKind::PermissionDenied));
-    Ok(())
+    assert_nothing_leaves_without_the_tunnel(hosts, shop, [of_db[0][0], of_db[1][0]])
 }

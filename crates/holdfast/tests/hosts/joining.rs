@@ -64,7 +64,10 @@ fn a_host_joins_with_the_printed_command_and_bad_input_names_its_cause() -> Outc
 
     // None of these has spent the token.
     let flags = with(&["--name", "h1", "--zone", "north", "--label", "disk=ssd", "--reserve-memory", "64Mi"]);
-    let first = joined(&hosts, "first", &flags)?;
+    let first = joined(&hosts, "first", &[&flags[..], &["--edge", SIX[0]]].concat())?;
+    let outside = "its traffic with other hosts is not encrypted, because its agent has --edge";
+    says(&hosts, &[&format!("attention  overlay   h1 has no overlay: {outside}"), "with --advertise IP"])?;
+    assert!(hosts.cli(&["nodes"])?.stderr.contains(&format!("h1: {outside}")));
     let (node, other) = (hosts.node(1)?, hosts.node(0)?);
     assert_eq!(node["labels"], serde_json::json!({ "disk": "ssd", "zone": "north" }));
     let memory = |node: &serde_json::Value| {
@@ -148,6 +151,14 @@ fn apply(hosts: &Hosts, more: &str) -> Outcome {
     hosts.apply(&format!("{manifest}\n{more}"), &["--no-wait"])?.executed().map(drop)
 }
 
+/// Rules that drop these incoming packets, these outgoing ones, and both.
+fn cuts(incoming: &str, outgoing: &str) -> [String; 3] {
+    let incoming = format!("add rule inet cut in {incoming} drop");
+    let outgoing = format!("add rule inet cut out {outgoing} drop");
+    let both = format!("{incoming}; {outgoing}");
+    [incoming, outgoing, both]
+}
+
 /// Waits until `holdfast dns` prints this zone.
 fn wait_zone(hosts: &Hosts, zone: &str) -> Outcome {
     hosts.wait(&format!("the records {zone}"), || (hosts.cli(&["dns"]).ok()?.stdout == zone).then_some(()))
@@ -174,6 +185,13 @@ fn fm_l1_doctor_says_which_family_of_clients_cannot_get_in() -> Outcome {
     let blocked = format!("IPv6 clients cannot get in through edge h0 at [{own}]:443");
     says(hosts, &[&by_four, &blocked, "the server reaches it, so a firewall or NAT in between blocks it"])?;
     hosts.heal();
+    for cut in
+        cuts(&format!("ip6 saddr {client} tcp dport 443"), &format!("ip6 daddr {client} tcp sport 443"))
+    {
+        hosts.host(0).nft(&cut);
+        says(hosts, &[&by_four, &blocked])?;
+        hosts.heal();
+    }
 
     apply(hosts, "[network]\nipv4 = false")?;
     wait_zone(hosts, &six)?;
@@ -220,6 +238,10 @@ fn fm_l2_doctor_names_wrong_and_missing_records_while_the_edges_serve() -> Outco
     let _dns = name_server(hosts, &zone)?;
     let right = format!("ok         dns       {HOST} leads to 10.77.0.1, 10.77.0.2, {}", SIX[0]);
     says(hosts, &[&right, "edge h1 at 10.77.0.2:443 is reachable from here and from the server"])?;
-    hosts.host(0).nft("add rule inet cut in udp sport 53 drop");
-    says(hosts, &[&format!("{HOST} (seen from the server) gets no answer from DNS")]).map(drop)
+    for cut in cuts("udp sport 53", "udp dport 53") {
+        hosts.host(0).nft(&cut);
+        says(hosts, &[&format!("{HOST} (seen from the server) gets no answer from DNS")])?;
+        hosts.heal();
+    }
+    Ok(())
 }

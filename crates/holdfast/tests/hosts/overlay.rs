@@ -75,6 +75,16 @@ impl Connection {
     }
 }
 
+/// The kernel's WireGuard and a new `wireguard-go` merge segments themselves. An old one gets a device that does.
+fn assert_receive_offload(hosts: &Hosts, at: usize) -> Outcome {
+    if hosts.host(at).shell(&format!("ip -details link show {INTERFACE}"))?.contains(" pi on ") {
+        let read = "mount -t sysfs sysfs /sys; cat /sys/class/net/hfw*/tun_flags /sys/class/net/hfw*/gro_flush_timeout";
+        // `IFF_TUN` and `IFF_NAPI`.
+        assert_eq!(hosts.host(at).shell(&format!("unshare --mount sh -ec '{read}'"))?, "0x11\n100000\n");
+    }
+    Ok(())
+}
+
 fn confirm(hosts: &Hosts, act: &[&str]) -> Outcome {
     let explained = hosts.json(&[act, &["--explain"]].concat())?;
     hosts.json(&[act, &["--confirm", explained["token"].as_str().expect("a token")]].concat()).map(drop)
@@ -85,6 +95,7 @@ fn a_connection_survives_a_new_key_a_dead_tunnel_and_a_new_address() -> Outcome 
     let dir = directory();
     let mut hosts = start(dir.path())?;
     let connection = Connection::open(&hosts, 1, 2)?;
+    assert_receive_offload(&hosts, 1)?;
     let key = |hosts: &Hosts| wg(hosts, 2, "public-key");
     let peers = |hosts: &Hosts| wg(hosts, 1, "peers").unwrap_or_default();
 
@@ -188,50 +199,5 @@ fn a_host_behind_nat_serves_also_while_its_agent_is_dead() -> Outcome {
     scene.wait_answers_from(0, &behind)?;
     assert_none_failed(&scene.take()?, "the agent's restart");
     assert_eq!(scene.hosts.running(2), running, "nothing was restarted");
-    Ok(())
-}
-
-/// Bits per second of `iperf3` between the network namespaces of two processes.
-fn throughput(hosts: &Hosts, (from, to): (u32, u32), address: &str) -> Outcome<f64> {
-    let iperf = |pid| format!("timeout 30 nsenter --net=/proc/{pid}/ns/net iperf3");
-    hosts.client().shell(&format!("{} --server --one-off >/dev/null 2>&1 &", iperf(to)))?;
-    hosts.wait("a result of iperf3", || {
-        let output = hosts.client().shell(&format!("{} --client {address} --time 3 --json", iperf(from)));
-        serde_json::from_str::<Value>(&output.ok()?).ok()?["end"]["sum_received"]["bits_per_second"].as_f64()
-    })
-}
-
-#[test]
-#[ignore = "a measurement: it needs iperf3 and an idle machine"]
-fn throughput_between_instances_and_of_bare_wireguard() -> Outcome {
-    let mut scene = Scene::new("1h")?;
-    scene.hosts.start_all()?;
-    scene.hosts.apply(&scene.manifest("v1", ""), &[])?.executed()?;
-    let hosts = &scene.hosts;
-    wait_for_links(hosts)?;
-    for (at, other) in [(1, 2), (2, 1)] {
-        let (name, peer) = (format!("bare{}x{at}", std::process::id()), hosts.host(other).address());
-        hosts.host(at).shell(&format!(
-            "cd {dir}; umask 077; for at in 1 2; do [ -e key$at ] || wg genkey >key$at; done
-            ip link add {name} type wireguard || wireguard-go {name} >/dev/null 2>&1
-            wg set {name} private-key key{at} listen-port 51900 \
-                peer $(wg pubkey <key{other}) endpoint {peer}:51900 allowed-ips 2001:db8::{other}/128
-            ip address add 2001:db8::{at}/64 dev {name} nodad; ip link set {name} mtu 1420 up",
-            dir = hosts.dir().display()
-        ))?;
-    }
-    let instances = hosts.instances("demo")?;
-    let target = instances.iter().find(|row| row["node"] == "h2").and_then(|row| row["address"].as_str());
-    let (inside, host) = (|at| hosts.running(at)[0].processes[0].pid, |at| hosts.host(at).processes()[0].pid);
-    for _ in 0..5 {
-        let ours = throughput(hosts, (inside(1), inside(2)), target.expect("an instance on host 2"))?;
-        let bare = throughput(hosts, (host(1), host(2)), "2001:db8::2")?;
-        println!(
-            "instances {:.0} Mbit/s, bare {:.0} Mbit/s, ratio {:.2}",
-            ours / 1e6,
-            bare / 1e6,
-            ours / bare
-        );
-    }
     Ok(())
 }

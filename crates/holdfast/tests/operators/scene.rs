@@ -194,6 +194,12 @@ impl Scene {
         self.members[at].process.take().expect("it runs").kill_hard();
     }
 
+    /// SIGTERM, and an orderly end.
+    pub fn stop(&mut self, at: usize) {
+        let ended = self.members[at].process.take().expect("it runs").terminate(SOON).expect("an end");
+        assert_eq!(ended.code(), Some(0), "{ended:?}");
+    }
+
     /// SIGKILL, and the same server again.
     pub fn restart(&mut self, at: usize) {
         if let Some(process) = self.members[at].process.take() {

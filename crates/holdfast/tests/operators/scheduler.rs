@@ -59,7 +59,7 @@ fn metric(scene: &Scene, text: &str) -> u64 {
 
 #[test]
 fn fm_d_a_reconciler_that_panics_or_hangs_is_restarted_and_acts_once() {
-    let scene = Scene::of(1);
+    let mut scene = Scene::of(1);
     let _host = host(&scene, "a");
     scene.arm_thread(0, Failpoint::PlacementPlanned, "panic");
     cut::apply(&scene, &cut::image(scene.dir()), "64Mi");
@@ -80,6 +80,33 @@ fn fm_d_a_reconciler_that_panics_or_hangs_is_restarted_and_acts_once() {
     let said = Page::read("scheduler").says("look", &scene, &[]);
     assert!(said.contains("alert.raised"), "{said}");
     assert_eq!((count(&scene, "instance.allocated"), count(&scene, "alert.raised")), (4, 1));
+
+    // A planner that hangs does not keep the server from stopping. It removes this file when it begins to hang.
+    let armed = scene.arm_thread(0, Failpoint::PlacementPlanned, "hang").with_extension("kill");
+    scale(&scene, "web=5");
+    wait_for("the planner to hang", LONG, || (!armed.exists()).then_some(())).expect("it plans");
+    scene.stop(0);
+}
+
+#[test]
+fn a_follower_shows_the_leases_of_the_leader_or_says_that_they_are_unknown() {
+    let scene = Scene::of(3);
+    let _host = host(&scene, "a");
+    cut::apply(&scene, &cut::image(scene.dir()), "64Mi");
+    let follower = (scene.leader() + 1) % 3;
+    let is_placed = || scene.events(follower).iter().any(|event| event.kind == "instance.allocated");
+    wait_for("the placement", LONG, || is_placed().then_some(())).expect("the follower has it");
+    let say = |words: &[&str]| {
+        let said = scene.cli(&[words, &["--server", &scene.url(follower)]].concat());
+        said.executed().map(|said| said.stdout + &said.stderr).expect("an answer")
+    };
+    for command in ["status", "explain", "nodes"] {
+        let is_known =
+            || !["unknown", "not been heard of", "never"].iter().any(|it| say(&[command]).contains(it));
+        wait_for(command, LONG, || is_known().then_some(())).expect("the leader answers");
+        let own = say(&[command, "--stale"]);
+        assert!(own.contains("only the leader knows") && !own.contains("not been heard of"), "{own}");
+    }
 }
 
 #[test]

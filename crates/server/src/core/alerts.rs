@@ -51,9 +51,10 @@ pub(super) fn links_down(
         roles.any(|role| now < role.last.plus(limits::LEASE_SUSPECT))
     };
     let mut texts = Vec::new();
-    for (id, node) in state.nodes.iter().filter(|(id, _)| is_heard(id)) {
-        let Some(report) = heartbeats.tunnel(*id) else { continue };
-        texts.extend(report.error.map(|error| format!("{} has no tunnel: {error}", node.name)));
+    for (id, node) in &state.nodes {
+        let Some(report) = heartbeats.faulty_tunnel(*id).filter(|_| is_heard(id)) else { continue };
+        let error = report.error.filter(|error| error != api::OverlayReport::OUTSIDE);
+        texts.extend(error.map(|error| format!("{} has no tunnel: {error}", node.name)));
         for link in report.links.iter().filter(|link| !link.is_up()) {
             if state.node_names.get(&link.peer).is_some_and(is_heard) {
                 let why = link.error.as_deref().unwrap_or("no answer");
@@ -109,6 +110,8 @@ mod tests {
         let peer = "b".parse().expect("a name");
         let links = vec![Link { peer, round_trip_us: None, loss_percent: 100, mtu: None, error: None }];
         heartbeats.record_tunnel(NODES[0].0, OverlayReport { links, ..OverlayReport::default() });
+        let error = Some(OverlayReport::OUTSIDE.to_owned());
+        heartbeats.record_tunnel(NODES[1].0, OverlayReport { error, ..OverlayReport::default() });
         let look = |seconds: u64, heard: usize| {
             let now = START.plus(DurationMs::from_secs(seconds));
             let agent = Some(RoleStatus { last: now, ..RoleStatus::default() });

@@ -15,6 +15,7 @@ mod answer;
 mod event_format;
 mod group_commit;
 pub(crate) mod metrics;
+mod plan_changes;
 pub(crate) mod reconciler;
 mod secrets;
 pub(crate) mod sequencer;
@@ -97,6 +98,7 @@ struct Shared {
     applied: watch::Sender<EventId>,
     /// See [`Core::relevant_changes`].
     relevant_changes: watch::Sender<EventId>,
+    plan_changes: plan_changes::PlanChanges,
     recent_batches: RecentBatches,
     views: Mutex<Views>,
     viewed: watch::Sender<EventId>,
@@ -160,6 +162,7 @@ impl Core {
             state: RwLock::new(Arc::new(state)),
             applied: watch::Sender::new(head),
             relevant_changes: watch::Sender::new(head),
+            plan_changes: Default::default(),
             recent_batches: RecentBatches::default(),
             views: Mutex::new(views),
             viewed: watch::Sender::new(head),
@@ -477,6 +480,7 @@ impl Core {
             std::mem::replace(&mut *shown, state.clone())
         };
         self.0.applied.send_replace(head);
+        self.0.plan_changes.publish(&before, &state);
         if state.is_reshaped_from(&before) {
             self.0.relevant_changes.send_replace(head);
         }

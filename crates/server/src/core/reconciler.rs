@@ -63,22 +63,21 @@ pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &Cancell
     parts.spawn(rollout(core.clone(), shutdown.clone()));
     parts.spawn(liveness(core.clone(), shutdown.clone()));
     let (reports, links, drains) = (core.clone(), Pending::default(), Pending::default());
-    parts.spawn(run_periodically("alerts", core.clone(), shutdown.clone(), move |state, observed, now| {
+    parts.spawn(run_periodically("alerts", core.clone(), shutdown.clone(), move |state, now| {
+        let observed = &reports.heartbeats().snapshot();
         let down = alerts::links_down(reports.heartbeats(), state, observed, now);
         let stuck = alerts::stuck_drains(state, observed, now);
         let seen = (state, observed, now);
         let steps = [links.alert(seen, Alert::Partition, down), drains.alert(seen, Alert::DrainStuck, stuck)];
         steps.into_iter().flatten().collect()
     }));
-    parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), |state, _, now| {
-        plan::garbage(state, now)
-    }));
-    parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), |state, _, now| {
+    parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), plan::garbage));
+    parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), |state, now| {
         let (command, why) = (Command::Certificate(CertificateCommand::Tidy), "time has passed".to_owned());
         is_untidy(state, now).then_some(Step { command, cause: state.head, why }).into_iter().collect()
     }));
     let observed = core.clone();
-    let staging = move |state: &State, _: &Observed, now| {
+    let staging = move |state: &State, now| {
         observed.heartbeats().clients().with_recent(now, |fleet| plan::staging(state, fleet, now))
     };
     parts.spawn(run_periodically("staged releases", core.clone(), shutdown.clone(), staging));
@@ -121,8 +120,8 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
 /// Plans every due environment and submits the missing steps.
 async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, news: bool) {
     let Cursor { passes: looked, failing } = cursor;
-    let (observed, now) = core.observed();
-    let observed = Arc::new(observed);
+    // Heartbeats are copied for the first environment that is due; at rest none is.
+    let (mut observed, now) = (None, core.heartbeat_time());
     failing.retain(|id, _| state.envs.contains_key(id));
     let nodes = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
     // Drops deleted environments.
@@ -139,7 +138,8 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, news: b
             continue;
         }
         let mut watchdog = failing.remove(id).unwrap_or_default();
-        let (id, seen, heard) = (*id, Arc::clone(state), Arc::clone(&observed));
+        let observed = observed.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
+        let (id, seen, heard) = (*id, Arc::clone(state), Arc::clone(observed));
         // A planner that fails takes the round with it, and the next environment begins a new one.
         let mut lent = std::mem::take(&mut round);
         let planner = move || (plan_environment(&mut lent, &seen, id, &heard, now), lent);
@@ -304,15 +304,15 @@ async fn run_periodically(
     name: &'static str,
     core: Core,
     shutdown: CancellationToken,
-    look: impl Fn(&State, &Observed, Timestamp) -> Vec<Step> + Send + Sync + 'static,
+    look: impl Fn(&State, Timestamp) -> Vec<Step> + Send + Sync + 'static,
 ) {
     let (mut tick, mut watchdog, look) = (timer(INTERVAL), Watchdog::default(), Arc::new(look));
     while shutdown.run_until_cancelled(tick.tick()).await.is_some()
         && wait_for_leadership(&core, &shutdown).await
     {
-        let ((observed, now), state, look) = (core.observed(), core.state(), Arc::clone(&look));
+        let (now, state, look) = (core.heartbeat_time(), core.state(), Arc::clone(&look));
         let pass = async {
-            let steps = watchdog.run(&core, || name.to_owned(), move || look(&state, &observed, now)).await;
+            let steps = watchdog.run(&core, || name.to_owned(), move || look(&state, now)).await;
             propose(&core, steps.unwrap_or_default()).await;
         };
         if shutdown.run_until_cancelled(pass).await.is_none() {
@@ -365,7 +365,7 @@ mod tests {
         let (core, _never_run) = Core::open(log, clock, Arc::new(OsRandom)).expect("a sound log");
         let (shutdown, submissions) = (CancellationToken::new(), Arc::new(Notify::new()));
         let tell = Arc::clone(&submissions);
-        let plan = move |state: &State, _: &Observed, now| {
+        let plan = move |state: &State, now| {
             tell.notify_one();
             vec![Step {
                 command: Command::Request(RequestCommand::MoveHorizon { to: now }),

@@ -6,6 +6,7 @@
 //! process runs: when the log reaches that number, it stands for another plan.
 
 mod config_clients;
+mod pacing;
 #[cfg(test)]
 mod tests;
 
@@ -283,12 +284,10 @@ impl Heartbeats {
                 NodeRole::Edge => &mut slot.edge,
             };
             // Planners do not use ports and notes, and one that lacks room for a volume tries again by itself.
-            let same = |old: &RoleStatus| {
-                let (last, ports, notes) = (old.last, old.ports.clone(), old.notes.clone());
-                let volumes = old.volumes.clone();
-                RoleStatus { last, ports, notes, volumes, ..fresh.clone() }
-            };
-            let news = slot.as_ref().is_none_or(|old| same(old) != *old);
+            let news = slot.as_ref().is_none_or(|old| {
+                (old.generation, old.pressure, &old.running, &old.draining)
+                    != (fresh.generation, fresh.pressure, &fresh.running, &fresh.draining)
+            });
             *slot = Some(fresh);
             news || was_noted != is_noted
         };
@@ -310,6 +309,19 @@ impl Heartbeats {
     /// The state of a node's tunnel, as it was reported last.
     pub fn tunnel(&self, node: NodeId) -> Option<api::OverlayReport> {
         self.known.lock().tunnels.get(&node).cloned()
+    }
+
+    /// The same, if the tunnel or one of its links has a fault.
+    pub fn faulty_tunnel(&self, node: NodeId) -> Option<api::OverlayReport> {
+        let is_faulty = |report: &&api::OverlayReport| {
+            report.error.is_some() || !report.links.iter().all(api::Link::is_up)
+        };
+        self.known.lock().tunnels.get(&node).filter(is_faulty).cloned()
+    }
+
+    /// When a role renews its lease next; none if it keeps its own interval.
+    pub fn renew_in(&self, state: &State, role: (NodeId, NodeRole), now: Timestamp) -> Option<DurationMs> {
+        pacing::renew_in(state.nodes.len(), self.known.lock().observed.lease(), role, now)
     }
 
     /// Whether a role of a node has reported its plan since this process started.
@@ -334,6 +346,11 @@ impl Heartbeats {
         let mut all = self.known.lock().foreign.clone();
         all.retain(|_, foreign| !log_ref.state.has_adopted(log_ref.identity, &foreign.held));
         all
+    }
+
+    /// Reads the leases under their lock, without the copy that [`Self::snapshot`] makes. Keep it short: renewals wait.
+    pub fn with_leases<R>(&self, look: impl FnOnce(&Observed) -> R) -> R {
+        look(&self.known.lock().observed)
     }
 
     /// A copy for planners.

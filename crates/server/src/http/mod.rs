@@ -165,6 +165,9 @@ pub struct Shared {
     pub(crate) streams: streams::Slots,
     pub(crate) node_streams: streams::Slots,
     pub(crate) overlay_polls: streams::Slots,
+    /// Held while an overlay plan is made. One change wakes all polls, which would leave no thread for leases.
+    pub(crate) overlay_turn: tokio::sync::Mutex<()>,
+    pub(crate) announcements: layers::rate_limit::Announcements,
     pub(crate) watches: streams::Slots,
     pub(crate) change_feed: ChangeFeed,
 }
@@ -222,6 +225,8 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         streams: streams::Slots::new(options.streams),
         node_streams: streams::Slots::new(options.node_streams),
         overlay_polls: streams::Slots::new(limits::OVERLAY_POLLS),
+        overlay_turn: Default::default(),
+        announcements: Default::default(),
         watches: streams::Slots::new(options.watches),
     })
 }

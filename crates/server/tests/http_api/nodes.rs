@@ -109,8 +109,10 @@ async fn a_lease_is_noted_and_answered_with_the_newest_generation() {
     assert_eq!((seen.acknowledged, seen.state.as_str()), (Some(held), "active"));
     assert!(seen.last_seen.is_some() && seen.used.memory.bytes() > 0);
     assert!(nodes.iter().any(|node| node.name == name("two") && node.last_seen.is_none()));
-    world.clock.advance(limits::LEASE_SUSPECT);
-    assert_eq!(world.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].state, "suspected");
+    for state in ["active", "suspected"] {
+        world.clock.advance(limits::LEASE_RENEW_MAX);
+        assert_eq!(world.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].state, state);
+    }
 }
 
 #[tokio::test]

@@ -73,8 +73,18 @@ pub const MASTER_KEY_LOOK: DurationMs = DurationMs::from_secs(1);
 /// How long members are polled for the new master key.
 pub const MASTER_KEY_ASKED: DurationMs = DurationMs::from_secs(5);
 
-/// How often a node renews its lease.
+/// How often a node renews its lease, unless its server names the time.
 pub const LEASE_RENEW: DurationMs = DurationMs::from_secs(2);
+/// A server lengthens that interval to this much for each node of its cluster.
+pub const LEASE_RENEW_PER_NODE: DurationMs = DurationMs::from_ms(10);
+/// The longest interval: half of [`LEASE_SUSPECT`].
+pub const LEASE_RENEW_MAX: DurationMs = DurationMs::from_secs(5);
+/// In a large cluster renewals arrive in batches this far apart, which costs the server less than one by one.
+pub const LEASE_SLOT: DurationMs = DurationMs::from_ms(250);
+/// How long a node keeps an idle connection to its server; less than [`super::REQUEST_HEAD_WAIT`].
+pub const NODE_CONNECTION_IDLE: DurationMs = DurationMs::from_secs(20);
+/// The longest interval of keep-alive comments on an idle stream of plans; less than [`super::STREAM_SILENCE`].
+pub const NODE_STREAM_PING: DurationMs = DurationMs::from_secs(20);
 /// A node not heard of for this long is suspected.
 pub const LEASE_SUSPECT: DurationMs = DurationMs::from_secs(10);
 /// A role that is silent for this long is reported as down. See [`super::NODE_LEASE`] for when a node is offline.

@@ -12,6 +12,8 @@ pub const OVERLAY_PROBE: DurationMs = DurationMs::from_secs(1);
 pub const OVERLAY_PROBED_PEERS: usize = 32;
 /// A link is down after this many lost probes in a row.
 pub const OVERLAY_DOWN_AFTER: usize = 3;
+/// Internal names avoid a host after this many lost probes in a row.
+pub const OVERLAY_AVOID_AFTER: usize = 2;
 /// The number of probes that loss is calculated from.
 pub const OVERLAY_LOSS_WINDOW: usize = 20;
 /// The path MTU is measured again after this many probes of a link.
@@ -32,5 +34,9 @@ pub const OVERLAY_START: DurationMs = DurationMs::from_secs(10);
 pub const OVERLAY_LINKS: usize = 32;
 /// Links that have metrics of their own, the worst first.
 pub const METRICS_LINKS: usize = 1024;
+/// Changes of one node's key or endpoint that are recorded without delay.
+pub const OVERLAY_ANNOUNCE_BURST: u64 = 10;
+/// The interval of further ones. Each is an event, and a new plan for every node.
+pub const OVERLAY_ANNOUNCE_EVERY: DurationMs = DurationMs::from_secs(60);
 /// Open polls for overlay plans on one server.
 pub const OVERLAY_POLLS: usize = 4096;

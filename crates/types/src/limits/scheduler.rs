@@ -12,6 +12,9 @@ pub const NODE_LEASE_MAX: DurationMs = DurationMs::from_secs(3600);
 pub const LEASE_FAILOVER: DurationMs = DurationMs::from_secs(20);
 /// A leader that has not looked at leases for this long was paused, and could not receive renewals either.
 pub const LEASE_STALL: DurationMs = DurationMs::from_secs(3);
+/// How long a host that has booted waits for its current plan before it starts the stored one. It covers a network that
+/// comes up after the agent, or one server that does not answer.
+pub const BOOT_PLAN_WAIT: DurationMs = DurationMs::from_secs(10);
 
 /// The wait between the first and the second loss whose instances an environment replaces. It doubles with each loss.
 pub const MOVE_BACKOFF_MIN: DurationMs = DurationMs::from_secs(5);

@@ -11,6 +11,7 @@
 //! - A request is forwarded once at most.
 //! - A request that certainly did not arrive is *not executed*; one that may have arrived is *unknown*. Nothing is
 //!   sent again.
+//! - A read that shows leases goes to the leader first. Without its answer it is a read like any other.
 
 use super::audit;
 use crate::cluster::{Cluster, Forwarded, HttpRequest, HttpResponse, Leader};
@@ -77,7 +78,8 @@ pub(crate) fn is_here(http: &Http, operation: &Declared, request: &Request) -> b
     match operation.served_by {
         ServedBy::Asked => true,
         ServedBy::Leader => http.core.leads(),
-        ServedBy::Any => {
+        ServedBy::LeaderFirst if !http.core.leads() => false,
+        ServedBy::Any | ServedBy::LeaderFirst => {
             !request.uri().query().is_some_and(|query| query.contains(CONSISTENCY))
                 && is_recent(cluster.age(&http.core))
         }
@@ -110,7 +112,24 @@ pub(crate) async fn way(http: &Http, operation: &'static Declared, request: Requ
         ServedBy::Asked => here(request),
         ServedBy::Leader => to_leader(http, cluster, operation, request).await,
         ServedBy::Any => read(http, cluster, operation, request).await,
+        ServedBy::LeaderFirst => {
+            let (parts, body) = request.into_parts();
+            match try_leader(http, cluster, &parts).await {
+                Some(answer) => Ok(Way::Answered(Box::new(answer))),
+                None => read(http, cluster, operation, Request::from_parts(parts, body)).await,
+            }
+        }
     }
+}
+
+/// The leader's answer to a read that asks for no particular freshness, if it gives one soon.
+async fn try_leader(http: &Http, cluster: &Cluster, parts: &Parts) -> Option<Response> {
+    let is_plain = !parts.uri.query().is_some_and(|query| query.contains(CONSISTENCY));
+    let may_forward = is_plain && !http.core.leads() && parts.extensions.get::<Forwarded>().is_none();
+    let leader = cluster.leader().filter(|_| may_forward)?;
+    let ask = ask(cluster, parts, Bytes::new());
+    let answer = cluster.forward(leader.node, &leader.member, ask, limits::LEADER_WAIT.into()).await;
+    answer.ok().map(response).filter(|answer| !answer.status().is_server_error())
 }
 
 /// When the data of this server was current. Must be taken before anything is read.

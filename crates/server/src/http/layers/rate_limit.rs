@@ -1,4 +1,4 @@
-//! Rate limits: failed logins by name and address, requests by caller. In memory and bounded.
+//! Rate limits: failed logins by name and address, requests by caller, announcements by node. In memory and bounded.
 
 use crate::{
     http::response::{ApiError, Result},
@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
-use types::{PersonId, limits};
+use types::{DurationMs, NodeId, PersonId, Timestamp, limits};
 
 /// Failed logins, and the number of logins by outcome.
 ///
@@ -218,6 +218,26 @@ impl RateLimiter {
         }
         bucket.left -= 1.0;
         None
+    }
+}
+
+/// Changes of keys and endpoints in the overlay: by node, when it has its whole burst again.
+#[derive(Debug, Default)]
+pub(crate) struct Announcements(Mutex<BTreeMap<NodeId, Timestamp>>);
+
+impl Announcements {
+    /// Whether a change may be recorded now.
+    pub(crate) fn allows(&self, node: NodeId, now: Timestamp) -> bool {
+        let burst = limits::OVERLAY_ANNOUNCE_EVERY.as_ms() * (limits::OVERLAY_ANNOUNCE_BURST - 1);
+        locked(&self.0).get(&node).is_none_or(|full| *full <= now.plus(DurationMs::from_ms(burst)))
+    }
+
+    /// Counts a change that was recorded.
+    pub(crate) fn count(&self, node: NodeId, now: Timestamp) {
+        let mut all = locked(&self.0);
+        all.retain(|_, full| *full > now);
+        let full = all.entry(node).or_insert(now);
+        *full = full.plus(limits::OVERLAY_ANNOUNCE_EVERY);
     }
 }
 

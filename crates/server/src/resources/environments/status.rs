@@ -4,7 +4,7 @@ use super::EnvironmentRef;
 use crate::resources::{
     apply::diff,
     deploys::{self, Snapshot},
-    instances, releases, routes,
+    instances, nodes, releases, routes,
     volumes::rows::Rows,
 };
 use api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
@@ -19,7 +19,7 @@ use types::{Generation, InstanceId, Name, limits};
 /// Everything about one environment.
 pub(crate) fn of(snapshot: &Snapshot, env: &EnvironmentRef) -> EnvStatus {
     let Snapshot { state, observed, now, .. } = snapshot;
-    let lines = plan::explain(state, env.id, observed, *now);
+    let lines = differences(snapshot, env);
     let edges = edge_plan(state, &state.cluster);
     let target = env.found.target().and_then(|id| state.deploys.get(&id)).map(|deploy| deploy.release);
     let routes = state.routes_of(env.id);
@@ -38,6 +38,24 @@ pub(crate) fn of(snapshot: &Snapshot, env: &EnvironmentRef) -> EnvStatus {
         notes: notes(snapshot, env),
         event: state.head,
     }
+}
+
+/// How an environment differs from its manifest. Without leases every node would seem silent, so that is left out.
+fn differences(snapshot: &Snapshot, env: &EnvironmentRef) -> Vec<plan::Difference> {
+    let mut lines = plan::explain(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
+    if !snapshot.leads {
+        lines.retain(|line| line.actual != "silent");
+        let unknown = plan::Difference {
+            severity: plan::Severity::Problem,
+            subject: "nodes".to_owned(),
+            desired: "well".to_owned(),
+            actual: "unknown".to_owned(),
+            why: format!("edges are shown as silent, because {}", nodes::NO_LEASES),
+            since: snapshot.state.head,
+        };
+        lines.insert(0, unknown);
+    }
+    lines
 }
 
 /// What agents report about its instances, without repetitions.
@@ -108,13 +126,14 @@ fn acknowledged(observed: &Observed) -> Option<Generation> {
 
 /// Why an environment differs from its manifest.
 pub(crate) fn explanation(snapshot: &Snapshot, env: &EnvironmentRef) -> Explanation {
-    let lines = plan::explain(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
+    let lines = differences(snapshot, env);
     let label = format!("{}/{}", env.app, env.found.name);
     let summary = match (lines.len(), diff::target(&snapshot.state, &env.found)) {
         (0, Some(release)) => {
             format!("{label} is as declared: release {} runs and is routed", release.number)
         }
         (0, None) => format!("{label} declares nothing yet"),
+        _ if !snapshot.leads => format!("only the leader knows whether {label} is as declared"),
         _ if lines.iter().all(|line| line.severity == plan::Severity::Info) => {
             format!("{label} runs as declared, but not well: {}", sentence(&lines[0]))
         }
@@ -135,6 +154,6 @@ pub(crate) fn explanation(snapshot: &Snapshot, env: &EnvironmentRef) -> Explanat
         why,
     };
     let candidates = plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
-    let placement = candidates.into_iter().map(row).collect();
+    let placement = candidates.into_iter().filter(|_| snapshot.leads).map(row).collect();
     Explanation { summary, lines: lines.into_iter().map(line).collect(), placement }
 }

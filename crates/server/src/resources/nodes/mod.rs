@@ -22,6 +22,10 @@ use domain::{
 };
 use types::{Name, NodeId, Timestamp, TokenId, limits, plan::Capacity};
 
+/// Why a server knows no leases.
+pub(crate) const NO_LEASES: &str = "only the leader knows whether agents, edges and links work, and this answer is \
+                                    from another server: holdfast cluster status";
+
 /// `{node}`: by name or id.
 impl FromPath for NodeId {
     fn find(state: &Decided, _: &Caller, path: &PathParams) -> Result<Self> {
@@ -38,10 +42,17 @@ pub(crate) fn named(state: &Decided, text: &str) -> Result<NodeId> {
 
 /// `GET /v1/nodes`
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
-    let (observed, now) = read.http.core.observed();
+    let (leads, (mut observed, now)) = (read.http.core.leads(), read.http.core.observed());
+    if !leads {
+        // A former leader has outdated ones.
+        observed.nodes = Default::default();
+    }
     let nodes = read.state.nodes.iter();
     let rows = nodes.map(|(id, node)| with_loss(&read.state, row(&read.state, *id, node, &observed, now)));
-    let rows = rows.map(|row| overlay::with_links(&read.http.core, &read.state, row));
+    let rows = rows.map(|row| match leads {
+        true => overlay::with_links(&read.http.core, &read.state, row),
+        false => NodeRow { unknown: Some(NO_LEASES.to_owned()), ..row },
+    });
     let mut page = read.page(rows.map(|row| (row.name.to_string(), row)));
     for row in &mut page.rows {
         let drain = domain::plan::drain(&read.state, row.id, &observed, now);
@@ -49,7 +60,7 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
             left: drain.left,
             parallel: read.state.nodes[&row.id].drain_parallel,
             // Only the leader has the leases that tell.
-            stuck: if read.http.core.leads() { drain.stuck } else { Vec::new() },
+            stuck: if leads { drain.stuck } else { Vec::new() },
         });
     }
     Ok(page)
@@ -79,7 +90,9 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
     let seen = observed.nodes.get(&id);
     let (agent, edge) = (seen.and_then(|seen| seen.agent.as_ref()), seen.and_then(|seen| seen.edge.as_ref()));
     let last_seen = [agent, edge].into_iter().flatten().map(|role| role.last).max();
-    let silent = last_seen.is_some_and(|last| now.since(last).as_ms() >= observed.lease().as_ms() / 2);
+    // In a large cluster the next renewal is due only after half of the lease.
+    let overdue = observed.lease().as_ms() / 2 + limits::LEASE_SLOT.as_ms();
+    let silent = last_seen.is_some_and(|last| now.since(last).as_ms() >= overdue);
     let word = match (node.health, node.state) {
         (NodeHealth::Offline, _) => "offline",
         (NodeHealth::Reachable, _) if silent => "suspected",
@@ -106,6 +119,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         edge_acknowledged: edge.map(generation),
         pressure: agent.and_then(|role| role.pressure),
         held: None,
+        unknown: None,
         apart: seen.and_then(|seen| seen.apart.clone()),
         endpoint: announced.map(|announced| announced.endpoint),
         public_key: announced.map(|announced| announced.key.to_string()),

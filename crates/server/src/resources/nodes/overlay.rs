@@ -16,6 +16,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::{NodeId, limits};
 
+/// The error of a node whose announcement has to wait.
+const TOO_OFTEN: &str = "its key or endpoint changes too often, so peers learn of it late; pass a stable address with --advertise";
+
 /// `GET /v1/node/overlay`: waits for a plan other than the one that the node has. The node decides whether it is newer.
 pub(crate) async fn poll(
     State(http): State<Http>,
@@ -25,20 +28,24 @@ pub(crate) async fn poll(
 ) -> Result<Response> {
     let node = caller.node()?;
     let _permit = http.overlay_polls.take()?;
-    let (mut applied, until) = (http.core.applied(), Instant::now() + Duration::from(limits::POLL_WAIT));
+    let (mut changes, until) =
+        (http.core.overlay_changes(), Instant::now() + Duration::from(limits::POLL_WAIT));
     loop {
-        applied.borrow_and_update();
         caller.still(&http)?;
-        let (state, identity) = (http.core.state(), http.core.cluster_id());
-        let is_other = overlay::generation(&state) != held.after || identity != held.cluster;
+        let identity = http.core.cluster_id();
+        let is_other = overlay::generation(&http.core.state()) != held.after || identity != held.cluster;
         if is_other && http.core.foreign_plan_error(node).is_none() {
+            let _turn = http.overlay_turn.lock().await;
+            // Other requests are served between two plans, also on one thread.
+            tokio::task::yield_now().await;
+            caller.still(&http)?;
+            let state = http.core.state();
             let plan = overlay::plan(&state, &identity, node);
             let plan = plan.ok_or_else(|| refused(Code::Forbidden, "this node is not known any more"))?;
             return Ok(Versioned::new(state.head, plan).into_response());
         }
-        drop(state);
         let is_over = tokio::select! {
-            changed = applied.changed() => changed.is_err(),
+            changed = changes.changed() => changed.is_err(),
             () = tokio::time::sleep_until(until) => true,
             () = stopping.stopped() => true,
         };
@@ -62,9 +69,14 @@ pub(crate) async fn report(
     let mut decided = Ok(StatusCode::NO_CONTENT);
     if let Some(announcement) = report.announcement.take().filter(|new| is_ours && is_new(new)) {
         let command = Command::Overlay(OverlayCommand::Announce { node, announcement });
-        if let Err(error) = submission::decide(&http, caller.actor(), None, command).await {
+        if !http.announcements.allows(node, http.core.steady()) {
+            // Every report repeats the announcement, so the last one is recorded later.
+            report.error = Some(TOO_OFTEN.to_owned());
+        } else if let Err(error) = submission::decide(&http, caller.actor(), None, command).await {
             report.error = Some(format!("its key and endpoint were not recorded: {}", error.problem.detail));
             decided = Err(error);
+        } else {
+            http.announcements.count(node, http.core.steady());
         }
     }
     report.links.truncate(limits::OVERLAY_LINKS);

@@ -21,7 +21,7 @@ use domain::{State as Decided, node_plans, plan, state::PlanOrigin};
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
 use types::{
-    EventId, Generation, NodeId,
+    Generation, NodeId,
     history::Held,
     limits,
     plan::{EdgePlan, NodePlan, NodeRole},
@@ -79,7 +79,7 @@ async fn answer(
     // Last, because it ends the older stream of the node.
     let attends = role == NodeRole::Agent && !query.poll;
     let log_requests = attends.then(|| http.log_relay.attend(node));
-    let (applied, reported) = (http.core.applied(), http.core.heartbeats().changed());
+    let (changes, reported) = (http.core.plan_changes(node, role), http.core.heartbeats().changed());
     let feed = Feed {
         http,
         caller,
@@ -87,7 +87,7 @@ async fn answer(
         role,
         held,
         comes_over,
-        applied,
+        changes,
         reported,
         stopping,
         log_requests,
@@ -156,7 +156,7 @@ struct Feed {
     held: Generation,
     /// Until when an agent with a plan of an adopted log waits for the edges.
     comes_over: Option<Instant>,
-    applied: watch::Receiver<EventId>,
+    changes: watch::Receiver<()>,
     /// Signals reports of nodes.
     reported: watch::Receiver<u64>,
     stopping: Stopping,
@@ -167,7 +167,6 @@ struct Feed {
 impl Feed {
     /// The plan, if it is newer than that of the node and may be sent.
     fn due(&mut self) -> Option<Plan> {
-        self.applied.borrow_and_update();
         let state = self.http.core.state();
         let waits = self.waits(&state);
         let newest = newest(&state, self.node, self.role)?;
@@ -218,7 +217,7 @@ impl Feed {
                 return Ok(plan.answer());
             }
             let over = tokio::select! {
-                changed = self.applied.changed() => changed.is_err(),
+                changed = self.changes.changed() => changed.is_err(),
                 () = Self::wait_over(self.comes_over, &mut self.reported) => false,
                 () = tokio::time::sleep_until(until) => true,
                 () = self.stopping.stopped() => true,
@@ -234,7 +233,9 @@ impl Feed {
 impl Producer for Feed {
     /// The next bytes; none when the server stops or the credential is no longer valid.
     async fn next(&mut self) -> Option<Bytes> {
-        let pulse = Instant::now() + Duration::from(limits::STREAM_PING);
+        // On a whole second, so that the server wakes once for the pings of many streams.
+        let early = Duration::from_millis(self.http.core.steady().as_ms() % 1000);
+        let pulse = Instant::now() + (Duration::from(limits::NODE_STREAM_PING) - early);
         loop {
             if !self.lives() {
                 return None;
@@ -249,7 +250,7 @@ impl Producer for Feed {
                 }
             };
             tokio::select! {
-                changed = self.applied.changed() => changed.ok()?,
+                changed = self.changes.changed() => changed.ok()?,
                 () = Self::wait_over(self.comes_over, &mut self.reported) => {}
                 log_request = log_request => {
                     // None if a newer stream of the same node has replaced this one.

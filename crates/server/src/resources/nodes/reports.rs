@@ -35,7 +35,8 @@ pub(crate) async fn lease(
     let servers = cluster::reached(&http);
     let is_edge = lease.role == NodeRole::Edge;
     let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
-    let answer = LeaseAnswer { generation, server_time: now, cluster: identity, servers, reserved };
+    let renew_in = http.core.heartbeats().renew_in(&state, (node, lease.role), now);
+    let answer = LeaseAnswer { generation, server_time: now, cluster: identity, servers, reserved, renew_in };
     Ok(Versioned::new(state.head, answer))
 }
 

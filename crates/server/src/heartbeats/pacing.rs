@@ -1,0 +1,65 @@
+//! When the nodes of a large cluster renew their leases (docs/decisions/0074-many-nodes.md).
+//!
+//! The interval grows with the number of nodes, up to half of the lease. It is divided into slots, and each role has
+//! its own: so renewals arrive in small batches, also after an event that made all nodes renew at once.
+
+use types::{DurationMs, NodeId, Timestamp, limits, plan::NodeRole};
+
+/// The time until the next slot of a role; none if the cluster is small, or the lease too short for a longer interval.
+pub(super) fn renew_in(
+    nodes: usize,
+    lease: DurationMs,
+    (node, role): (NodeId, NodeRole),
+    now: Timestamp,
+) -> Option<DurationMs> {
+    let (slot, longest) =
+        (limits::LEASE_SLOT.as_ms(), limits::LEASE_RENEW_MAX.as_ms().min(lease.as_ms() / 2));
+    let slots = (limits::LEASE_RENEW_PER_NODE.as_ms() * nodes as u64).min(longest) / slot;
+    let interval = Some(slots * slot).filter(|interval| *interval > limits::LEASE_RENEW.as_ms())?;
+    // The roles of a node take turns, so the node is heard twice as often as each of them.
+    let own =
+        (node.as_u128() % u128::from(slots)) as u64 + if role == NodeRole::Edge { slots / 2 } else { 0 };
+    Some(DurationMs::from_ms(interval - (now.as_ms() + own * slot) % interval))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    const NOW: Timestamp = Timestamp::from_ms(1_800_000_000_123);
+
+    fn roles(nodes: u128) -> impl Iterator<Item = (NodeId, NodeRole)> {
+        (0..nodes).flat_map(|id| [NodeRole::Agent, NodeRole::Edge].map(|role| (NodeId::from_u128(id), role)))
+    }
+
+    #[test]
+    fn the_interval_grows_with_the_cluster_and_never_exceeds_half_of_the_lease() {
+        for (nodes, lease_s, interval_ms) in [
+            (200, 10, None),
+            (300, 10, Some(3000)),
+            (1000, 10, Some(5000)),
+            (1000, 5, Some(2500)),
+            (9000, 60, Some(5000)),
+        ] {
+            for role in roles(40) {
+                let next = |now| renew_in(nodes, DurationMs::from_secs(lease_s), role, now);
+                let first = next(NOW).unwrap_or_default();
+                assert!(first.as_ms() <= interval_ms.unwrap_or(0));
+                // The delay of a renewal is taken off the next pause.
+                let late = NOW.plus(first).plus(DurationMs::from_ms(7));
+                assert_eq!(next(late).map(|pause| pause.as_ms() + 7), interval_ms);
+            }
+        }
+    }
+
+    #[test]
+    fn nodes_that_renew_at_once_come_back_in_even_batches_with_their_roles_apart() {
+        let next = |role| renew_in(1000, limits::NODE_LEASE, role, NOW).expect("a large cluster").as_ms();
+        let mut batches = BTreeMap::<u64, usize>::new();
+        roles(1000).for_each(|role| *batches.entry(next(role)).or_default() += 1);
+        assert_eq!(batches.into_values().collect::<Vec<_>>(), [100; 20]);
+        let node = NodeId::from_u128(77);
+        assert_eq!(next((node, NodeRole::Agent)).abs_diff(next((node, NodeRole::Edge))), 2500);
+    }
+}

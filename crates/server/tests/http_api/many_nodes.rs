@@ -1,0 +1,68 @@
+//! What keeps many nodes cheap for a server, and one node from filling the log.
+
+use crate::world::*;
+use api::{OverlayReport, routes};
+use std::net::SocketAddr;
+use types::{
+    Generation, limits,
+    overlay::Announcement,
+    plan::{Change, NodeRole, Transition},
+};
+
+fn at_port(port: u16) -> OverlayReport {
+    let key = format!("{}=", "A".repeat(43)).try_into().expect("a key");
+    let endpoint = SocketAddr::from(([192, 0, 2, 1], port));
+    OverlayReport {
+        announcement: Some(Announcement { key, endpoint, machine: 1 }),
+        ..OverlayReport::default()
+    }
+}
+
+#[tokio::test]
+async fn an_event_wakes_only_the_streams_that_it_concerns() {
+    let world = World::start().await;
+    world.apply("registry.test/shop:1").await;
+    let mut signals = [
+        world.core.plan_changes(ONE, NodeRole::Agent),
+        world.core.plan_changes(TWO, NodeRole::Agent),
+        world.core.plan_changes(ONE, NodeRole::Edge),
+        world.core.overlay_changes(),
+    ];
+    let mut woken = || signals.each_mut().map(|signal| signal.borrow_and_update().has_changed());
+
+    let (one, instance) = (world.node(NODE_ONE), world.place(ONE).await);
+    assert_eq!(woken(), [true, false, false, false], "a placement concerns its agent");
+    world.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    let reach = |sequence, change| vec![Transition { instance, sequence, at: START, change }];
+    one.report(reach(1, Change::Booting)).await.expect("taken");
+    assert_eq!(woken()[1..], [false, false, false]);
+    one.report(reach(2, Change::Ready)).await.expect("taken");
+    assert_eq!(woken()[1..], [false, true, false], "a backend concerns the edges");
+    one.overlay_report(&at_port(1)).await.expect("taken");
+    assert_eq!(woken()[2..], [false, true], "an endpoint concerns the overlay");
+    let viewer = types::TokenId::from_u128(22);
+    world.owner().order(routes::TOKEN_REVOKE, &[&viewer], world.id()).await.expect("revoked");
+    assert_eq!(woken(), [true; 4], "each checks its credential");
+}
+
+#[tokio::test]
+async fn an_endpoint_that_flaps_is_recorded_at_a_limited_rate_and_the_last_one_in_the_end() {
+    let (world, burst) = (World::start().await, limits::OVERLAY_ANNOUNCE_BURST as u16);
+    let one = world.node(NODE_ONE);
+    let recorded = || world.core.state().overlay.announced(ONE).map(|announced| announced.endpoint.port());
+    let error = || world.core.heartbeats().tunnel(ONE).expect("it has reported").error;
+    for _ in 0..burst {
+        one.overlay_report(&at_port(0)).await.expect_err("no port; this is not counted");
+    }
+    for port in 1..=burst * 2 {
+        one.overlay_report(&at_port(port)).await.expect("taken");
+    }
+    assert_eq!(recorded(), Some(burst));
+    assert!(error().is_some_and(|error| error.contains("changes too often")), "{:?}", error());
+
+    world.clock.advance(limits::OVERLAY_ANNOUNCE_EVERY);
+    one.overlay_report(&at_port(burst * 2)).await.expect("taken");
+    assert_eq!((recorded(), error()), (Some(burst * 2), None));
+    one.overlay_report(&at_port(1)).await.expect("taken");
+    assert_eq!(recorded(), Some(burst * 2), "one for each interval");
+}
