@@ -6,7 +6,8 @@ set -euo pipefail
 packages=(runc conmon tini docker-registry skopeo umoci busybox-static wrk nftables iproute2 prometheus \
     etcd-server chromium chromium-driver python3-venv python3-yaml python3-dotenv curl openssl faketime logrotate \
     e2fsprogs redis-server postgresql-15 mosquitto postfix rsyslog podman dnsmasq-base pebble haproxy nghttp2-client python3-grpcio
-    python3-websockets wireguard-go wireguard-tools btrfs-progs restic sqlite3 mariadb-server-core mariadb-client-core)
+    python3-websockets wireguard-go wireguard-tools btrfs-progs restic sqlite3 mariadb-server-core mariadb-client-core
+    iperf3 sockperf)
 # Of these only the programs are wanted: docker-registry, etcd, nginx, haproxy and rsyslog are started by tests on free ports, the
 # servers run in images, and of prometheus promtool alone is used.
 services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql-15 mosquitto postfix rsyslog haproxy)

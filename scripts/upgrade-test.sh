@@ -5,6 +5,7 @@
 # 1. Three servers are stopped and started with the new program one by one while a client writes configuration.
 #    Every acknowledged write must be on every server afterwards.
 # 2. One machine is upgraded, and started again, while an app serves. The app's processes must stay the same.
+# 3. Three hosts are upgraded one by one under load: upgrade-hosts-test.sh. The old program must have `join`.
 # As root: it works in a network namespace of its own. NEW=path: another present program than target/debug/holdfast.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -21,7 +22,8 @@ if [ -z "${inside:-}" ]; then
     work=$(mktemp -d /var/tmp/holdfast-upgrade.XXXXXX)
     export OLD NEW work inside=yes HOME=$work
     unset HOLDFAST_SERVER HOLDFAST_TOKEN XDG_CONFIG_HOME
-    exec unshare --net bash "$PWD/scripts/upgrade-test.sh"
+    unshare --net bash "$PWD/scripts/upgrade-test.sh"
+    exec scripts/upgrade-hosts-test.sh
 fi
 
 ip link set lo up
