@@ -21,9 +21,10 @@ use crate::{
     relay::{Side, relay, reset},
     routing_table::{Named, Route, RouteCounters},
 };
+use socket2::SockRef;
 use std::{
     cell::RefCell,
-    io,
+    io::{self, Read as _},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -238,11 +239,20 @@ async fn pass_through(
 /// Reads until the server name is known.
 async fn read_hello(client: &mut TcpStream) -> Result<Hello, Outcome> {
     let (mut reader, mut is_postgres) = (client_hello::Reader::default(), false);
+    // A client is accepted with its first data, of which the runtime does not know yet.
+    let mut is_first = true;
     loop {
-        client.readable().await.map_err(|_| Outcome::ClientLeft)?;
+        if !is_first {
+            client.readable().await.map_err(|_| Outcome::ClientLeft)?;
+        }
         let mut of_postgres = None;
         let fed = CHUNK.with_borrow_mut(|chunk| {
-            let bytes = match client.try_read(&mut chunk[..reader.room()]) {
+            let room = &mut chunk[..reader.room()];
+            let read = match std::mem::take(&mut is_first) {
+                true => (&*SockRef::from(&*client)).read(room),
+                false => client.try_read(room),
+            };
+            let bytes = match read {
                 Ok(0) => return Err(Outcome::ClientLeft),
                 Ok(count) => &chunk[..count],
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => &[],

@@ -9,8 +9,11 @@ use crate::{
 };
 use rt::{Backoff, jittered};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
-use tokio::net::{TcpListener, TcpStream};
+use std::{future::poll_fn, io, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration};
+use tokio::{
+    io::unix::AsyncFd,
+    net::{TcpListener, TcpStream},
+};
 use tokio_util::sync::CancellationToken;
 use types::limits;
 
@@ -78,45 +81,58 @@ pub async fn bind_with_retries(
 
 /// Accepts connections until `stop`. Open ones continue after that.
 pub async fn accept(shared: Arc<Shared>, listener: TcpListener, source: Source, stop: CancellationToken) {
-    let mut stopped = std::pin::pin!(stop.cancelled());
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut stopped => break,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, _)) => serve(&shared, source, stream),
-            Err(error) if is_about_one_connection(&error) => {}
-            Err(error) => {
-                tracing::error!(%error, ?source, "cannot accept connections; retrying");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+    // SAFETY: the registered value owns the descriptor.
+    let register = |listener| Ok(unsafe { AsyncFd::register(Socket::from(listener)) }?);
+    let listener = match listener.into_std().and_then(register) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(%error, ?source, "cannot accept connections"),
+    };
+    if source == Source::Tls {
+        defer_accept(listener.get_ref());
+    }
+    let accept_one = || {
+        let (socket, _) = listener.get_ref().accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)?;
+        TcpStream::from_std(socket.into()).map(|stream| serve(&shared, source, stream))
+    };
+    let until_stop = async {
+        while let Ok(mut ready) = poll_fn(|context| listener.poll_read_ready(context)).await {
+            match accept_one() {
+                Ok(()) if has_backlog(listener.get_ref()) => {}
+                Err(error) if is_about_one_connection(&error) => {}
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                    tracing::error!(%error, ?source, "cannot accept connections; retrying");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+                _ => ready.clear_ready(),
             }
         }
-    }
-    accept_backlog(&shared, source, listener);
-}
-
-/// Accepts the clients in the backlog, whose connections closing the listener would reset. Uses the system call
-/// directly: the runtime may not know yet that clients wait, and it interrupts a task after some accepts.
-fn accept_backlog(shared: &Arc<Shared>, source: Source, listener: TcpListener) {
-    let listener = match listener.into_std() {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, ?source, "clients in the backlog are lost"),
     };
-    // The limit ensures that this ends, also if new clients come all the time.
+    stop.run_until_cancelled(until_stop).await;
+    // Closing the listener would reset the clients in its backlog. The limit ends this if new ones come all the time.
     for _ in 0..limits::EDGE_BACKLOG {
-        let accepted = listener.accept().and_then(|(stream, _)| {
-            stream.set_nonblocking(true)?;
-            TcpStream::from_std(stream)
-        });
-        match accepted {
-            Ok(stream) => serve(shared, source, stream),
+        match accept_one() {
+            Ok(()) => {}
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
             Err(error) => return tracing::error!(%error, ?source, "clients in the backlog are lost"),
         }
     }
+}
+
+/// Lets the kernel keep a connection until its first data comes, but at most for about a second. So a client that
+/// speaks first wakes the edge once, not twice.
+fn defer_accept(listener: &Socket) {
+    let seconds: libc::c_int = 1;
+    let (value, size) = ((&raw const seconds).cast(), size_of_val(&seconds) as libc::socklen_t);
+    // SAFETY: `value` points to `size` bytes. If the call fails, connections are accepted at once.
+    unsafe { libc::setsockopt(listener.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, value, size) };
+}
+
+/// Whether a client may be waiting. Cheaper than an accept that fails, which first makes a socket.
+fn has_backlog(listener: &Socket) -> bool {
+    let mut asked = libc::pollfd { fd: listener.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+    // SAFETY: this is one valid `pollfd`.
+    unsafe { libc::poll(&raw mut asked, 1, 0) != 0 }
 }
 
 fn serve(shared: &Arc<Shared>, source: Source, stream: TcpStream) {

@@ -148,10 +148,14 @@ async fn clients_in_the_backlog_are_served_after_a_stop() {
         stream.set_nonblocking(true).expect("an open socket");
         TcpStream::from_std(stream).expect("a runtime")
     };
+    // A client of TLS is in the backlog once it has sent its hello.
     let at_tls = connect(edge.tls());
+    at_tls.writable().await.expect("connected");
+    let mut handshake = std::pin::pin!(tls_over(at_tls, "shop.test", Speech::default()));
+    assert!(futures_util::poll!(&mut handshake).is_pending());
     let at_port: Vec<TcpStream> = (0..200).map(|_| connect(loopback(port))).collect();
     edge.shutdown.cancel();
-    let mut stream = tls_over(at_tls, "shop.test", Speech::default()).await.expect("served");
+    let mut stream = handshake.await.expect("served");
     assert_eq!(read_who(&mut stream).await.expect("served"), who(&secure.backend));
     for (number, mut stream) in at_port.into_iter().enumerate() {
         let reply = read_who(&mut stream).await.unwrap_or_else(|error| panic!("client {number}: {error}"));
