@@ -49,6 +49,11 @@ pub struct Difference {
     pub since: EventId,
 }
 
+impl Difference {
+    /// The `actual` of a node without a recent lease of its agent.
+    pub const SILENT: &str = "silent";
+}
+
 /// Why an environment is not as declared, and its other problems. Empty if it is healthy.
 pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Difference> {
     let Some(survey) = Survey::new(state, env, observed, now) else { return Vec::new() };
@@ -450,7 +455,7 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
                 ("under pressure".to_owned(), format!("{reason}: nothing new is placed there"))
             }
             _ if !fresh(survey.observed.agent(id), survey.now) => {
-                ("silent".to_owned(), "its agent has not been heard of".to_owned())
+                (Difference::SILENT.to_owned(), "its agent has not been heard of".to_owned())
             }
             _ => continue,
         };

@@ -44,7 +44,7 @@ pub(crate) fn of(snapshot: &Snapshot, env: &EnvironmentRef) -> EnvStatus {
 fn differences(snapshot: &Snapshot, env: &EnvironmentRef) -> Vec<plan::Difference> {
     let mut lines = plan::explain(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
     if !snapshot.leads {
-        lines.retain(|line| line.actual != "silent");
+        lines.retain(|line| line.actual != plan::Difference::SILENT);
         let unknown = plan::Difference {
             severity: plan::Severity::Problem,
             subject: "nodes".to_owned(),
