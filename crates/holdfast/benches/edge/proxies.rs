@@ -230,7 +230,8 @@ fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
     store(&data, Fixed(plan, CertifiedKey { fingerprint, chain, key }));
     let mut command = pinned(PROGRAM, true);
     command
-        .args(["edge", "--max-connections", "10100", "--tcp-address", "127.0.0.1", "--data-dir"])
+        // With less room it would close idle connections early.
+        .args(["edge", "--max-connections", "12000", "--tcp-address", "127.0.0.1", "--data-dir"])
         .arg(data);
     command.args(["--http-listen", "127.0.0.1:0", "--edge-metrics", "127.0.0.1:0", "--tls-listen"]);
     command.arg(format!("127.0.0.1:{https}")).env("HOLDFAST_CONFIG", platform.context());
