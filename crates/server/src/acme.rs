@@ -30,6 +30,8 @@ use types::{
 
 /// Between two looks for new names and edges. Not woken by events: most of them are about something else.
 const TICK: Duration = Duration::from_millis(250);
+/// Each look reads the leases of all nodes, so a large cluster looks less often.
+const TICK_PER_NODE: Duration = Duration::from_millis(2);
 
 /// The ACME client of a server. The default is off.
 #[derive(Clone, Default)]
@@ -210,7 +212,8 @@ impl acme::Host for Leader {
 
     async fn wait(&self, until: Timestamp) {
         while self.core.now() < until && !self.has_news() {
-            tokio::time::sleep(TICK.min(until.since(self.core.now()).into())).await;
+            let tick = TICK.max(TICK_PER_NODE * self.core.state().nodes.len() as u32);
+            tokio::time::sleep(tick.min(until.since(self.core.now()).into())).await;
         }
     }
 
