@@ -15,6 +15,8 @@ pub use ports::free_ports;
 mod certificate;
 pub use certificate::Authority;
 
+pub mod bench;
+
 pub mod image;
 
 mod debian;

@@ -8,7 +8,7 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     os::unix::fs::chown,
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     sync::atomic::{AtomicBool, Ordering::SeqCst},
     thread,
@@ -73,7 +73,8 @@ fn median(mut figures: Vec<f64>) -> f64 {
 fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
     let (layout, data) = (dir.join("images"), dir.join("data"));
     DATABASE.build(&layout).expect("an image");
-    let mut platform = Platform::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir).expect("a platform");
+    let mut platform = Platform::new(Path::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast"))), dir)
+        .expect("a platform");
     platform.start().expect("it starts");
     let apply = |release: usize| {
         let manifest = DATABASE.manifest(&layout, platform.tcp_port(), &release.to_string());
@@ -120,10 +121,5 @@ fn main() {
         "gap_podman_ms": peers,
         "gap_ratio": (ours / peers * 100.0).round() / 100.0,
     });
-    let text = serde_json::to_string_pretty(&report).expect("plain data");
-    println!("{text}");
-    let dir =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    fs::create_dir_all(&dir).expect("a directory for figures");
-    fs::write(dir.join("handover.json"), text + "\n").expect("figures are written");
+    demo::bench::report("handover", &report);
 }

@@ -13,8 +13,7 @@ use demo::{
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
-    fs,
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     thread::sleep,
     time::{Duration, Instant},
@@ -46,19 +45,14 @@ fn main() -> Outcome {
             _ => with_links(latency)?,
         };
     }
-    let text = serde_json::to_string_pretty(&report).expect("plain data");
-    println!("{text}");
-    let dir =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    fs::create_dir_all(&dir).expect("a directory for figures");
-    fs::write(dir.join("hosts.json"), text + "\n").expect("figures are written");
+    demo::bench::report("hosts", &report);
     Ok(())
 }
 
 /// Measures on a new cluster of three hosts, each with one instance.
 fn with_site<T>(measure: impl FnOnce(&mut Site) -> Outcome<T>) -> Outcome<T> {
     let dir = tempfile::Builder::new().prefix("holdfast-hosts-").tempdir().expect("a directory");
-    let mut site = Site::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path())?;
+    let mut site = Site::new(Path::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast"))), dir.path())?;
     site.hosts.start_all()?;
     site.wait_linked()?;
     site.hosts.apply(&site.manifest("v1", ""), &[])?.executed()?;

@@ -7,7 +7,7 @@ use demo::{Debian, Platform, Registry, Role, free_ports, get_plain};
 use std::{
     fs,
     os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
@@ -100,7 +100,7 @@ fn wait_for(port: u16, release: usize, begun: Instant) -> f64 {
 }
 
 fn holdfast(dir: &Path, registry: &str, port: u16) -> Figures {
-    let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
+    let binary = Path::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast")));
     let mut platform = Platform::new(binary, dir).expect("a platform");
     platform.start().expect("it starts");
     let (images, route) = (platform.data(Role::Agent).join("images"), platform.tcp_port());
@@ -197,10 +197,5 @@ fn main() {
         "small_layer_disk_bytes": grows(&ours),
         "small_layer_podman_disk_bytes": grows(&peers),
     });
-    let text = serde_json::to_string_pretty(&report).expect("plain data");
-    println!("{text}");
-    let dir =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    fs::create_dir_all(&dir).expect("a directory for figures");
-    fs::write(dir.join("images.json"), text + "\n").expect("figures are written");
+    demo::bench::report("images", &report);
 }

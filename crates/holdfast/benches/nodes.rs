@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -173,7 +173,9 @@ struct Cluster {
 
 impl Cluster {
     fn start(dir: &Path) -> Self {
-        let mut platform = Platform::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir).expect("a platform");
+        let mut platform =
+            Platform::new(Path::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast"))), dir)
+                .expect("a platform");
         // The defaults. No route has a host name, so no certificate is ordered.
         let lease = limits::NODE_LEASE.to_string();
         platform.serve_with(&["--node-lease", &lease, "--acme-directory", "https://127.0.0.1:1/"]);
@@ -285,25 +287,22 @@ fn measure(nodes: usize) -> Value {
     cluster.settle();
     eprintln!("{nodes} nodes are at rest");
     let rest = cluster.cost(|| std::thread::sleep(REST));
-    json!({
+    let row = json!({
         "nodes": nodes,
         "at_rest": rest,
         "deploy": deploy,
         "deploy_with_a_route": routed,
         "overlay_plan_for_all": overlay,
         "failed_requests": cluster.nodes.iter().map(|node| node.failures.load(Relaxed)).sum::<usize>(),
-    })
+    });
+    drop(cluster.runtime);
+    cluster.platform.stop().expect("it stops");
+    row
 }
 
 fn main() {
     let named = std::env::var("HOLDFAST_BENCH_NODES").map(|nodes| vec![nodes.parse().expect("a number")]);
     rt::open_files(limits::SERVER_CONNECTIONS);
     let rows: Vec<_> = named.unwrap_or(vec![10, 1000]).into_iter().map(measure).collect();
-    let rows = serde_json::to_string_pretty(&rows).expect("JSON");
-    println!("{rows}");
-    let dir =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    std::fs::create_dir_all(&dir)
-        .and_then(|()| std::fs::write(dir.join("nodes.json"), rows))
-        .expect("written");
+    demo::bench::report("nodes", &rows.into());
 }

@@ -4,8 +4,6 @@
 
 use demo::{Process, free_ports, get_plain};
 use std::{
-    fs,
-    path::PathBuf,
     process::Command,
     time::{Duration, Instant},
 };
@@ -19,7 +17,7 @@ fn start() -> (f64, f64) {
     let dir = tempfile::Builder::new().prefix("holdfast-start-").tempdir().expect("a directory");
     let [api, tls, agent, edge] = free_ports().expect("ports");
     let at = |port: u16| format!("127.0.0.1:{port}");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+    let mut command = Command::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast")));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
         command.env_remove(name);
     }
@@ -61,10 +59,5 @@ fn main() {
         "all_roles_median_ms": all[STARTS / 2].round(),
         "all_roles_worst_ms": all[STARTS - 1].round(),
     });
-    let text = serde_json::to_string_pretty(&report).expect("plain data");
-    println!("{text}");
-    let dir =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    fs::create_dir_all(&dir).expect("a directory for figures");
-    fs::write(dir.join("start.json"), text + "\n").expect("figures are written");
+    demo::bench::report("start", &report);
 }

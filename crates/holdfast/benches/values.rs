@@ -23,13 +23,7 @@ use demo::{Process, free_ports, get_plain, wait_for};
 use net::Host;
 use rt::{Clock, OsRandom, Random, SystemClock};
 use scene::Cluster;
-use std::{
-    fmt::Write as _,
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use std::{fmt::Write as _, fs, path::Path, process::Command, time::Duration};
 use types::{DurationMs, Name, RequestId};
 
 /// Runs of each kind; the median counts.
@@ -65,7 +59,7 @@ fn main() {
     // Not in memory: both write to the disk that holds the build.
     let below = std::env::current_dir().expect("a directory");
     let dir = tempfile::Builder::new().prefix("bench-values-").tempdir_in(below).expect("a directory");
-    let (holdfast, own) = start_holdfast(env!("CARGO_BIN_EXE_holdfast"), dir.path());
+    let (holdfast, own) = start_holdfast(demo::bench::program(env!("CARGO_BIN_EXE_holdfast")), dir.path());
     let before = std::env::var("HOLDFAST_BEFORE").ok();
     let (name, (peer, theirs), [put, get]) = match &before {
         None => ("etcd", start_etcd(dir.path()), ["etcd-put.lua", "etcd-get.lua"]),
@@ -96,12 +90,7 @@ fn main() {
         "seconds_each": SECONDS,
         "figures": rows,
     });
-    let text = serde_json::to_string_pretty(&report).expect("plain data");
-    println!("{text}");
-    let dir =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    fs::create_dir_all(&dir).expect("a directory for figures");
-    fs::write(dir.join("values.json"), text + "\n").expect("figures are written");
+    demo::bench::report("values", &report);
 }
 
 fn compared([own, theirs]: [Found; 2], peer: &str) -> serde_json::Value {

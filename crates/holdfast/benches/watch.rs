@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream as Blocking},
-    path::{Path, PathBuf},
     process::Command,
     sync::{
         Arc,
@@ -310,17 +309,14 @@ fn measure(runtime: &Runtime, side: Side, watchers: usize) -> Figures {
     Figures { median: medians[RUNS / 2], p99: last[RUNS / 2], memory }
 }
 
-fn report(path: &Path, rows: &[Value]) {
+fn report(rows: &[Value]) {
     let report = json!({
         "what": "from publishing a value until a watcher has seen it, in milliseconds; medians of runs",
         "runs": RUNS,
         "values_in_each": ROUNDS,
         "sizes": rows,
     });
-    let text = serde_json::to_string_pretty(&report).expect("plain data");
-    println!("{text}");
-    std::fs::create_dir_all(path).expect("a directory for figures");
-    std::fs::write(path.join("watch.json"), text + "\n").expect("figures are written");
+    demo::bench::report("watch", &report);
 }
 
 fn main() {
@@ -337,7 +333,8 @@ fn main() {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let mut rows = Vec::new();
     for watchers in SIZES {
-        let own = measure(&runtime, Side::holdfast(env!("CARGO_BIN_EXE_holdfast")), watchers);
+        let own =
+            measure(&runtime, Side::holdfast(demo::bench::program(env!("CARGO_BIN_EXE_holdfast"))), watchers);
         if let Ok(program) = std::env::var("HOLDFAST_BEFORE") {
             let before = measure(&runtime, Side::holdfast(&program), watchers);
             rows.push(json!({ "watchers": watchers, "holdfast": own.shown(), "before": before.shown() }));
@@ -357,7 +354,5 @@ fn main() {
         eprintln!("{row}");
         rows.push(row);
     }
-    let dir =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    report(&dir, &rows);
+    report(&rows);
 }

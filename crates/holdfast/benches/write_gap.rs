@@ -18,10 +18,7 @@ mod wire;
 use demo::net;
 use ledger::{Ledger, Writers};
 use scene::Cluster;
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 const KILLS: usize = 50;
 const ALL: [usize; 3] = [0, 1, 2];
@@ -61,12 +58,7 @@ fn main() {
         "acknowledged_and_lost": 0,
         "run_twice": 0,
     });
-    let text = serde_json::to_string_pretty(&report).expect("plain data");
-    println!("{text}");
-    let dir =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    std::fs::create_dir_all(&dir).expect("a directory for figures");
-    std::fs::write(dir.join("write-gap.json"), text + "\n").expect("figures are written");
+    demo::bench::report("write-gap", &report);
 }
 
 /// Kills the leader under load, and brings it back. The gap, and what clients were told.

@@ -7,7 +7,7 @@ use std::{
     env,
     fs::{self, File},
     os::unix::fs::{FileExt, PermissionsExt},
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -172,8 +172,7 @@ fn main() {
         "pause_fresh_median_ms": fresh.0, "pause_fresh_worst_ms": fresh.1,
         "pause_aged_median_ms": aged.0, "pause_aged_worst_ms": aged.1,
     });
-    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/bench");
-    let dir = env::var_os("HOLDFAST_BENCH_DIR").map_or_else(default, PathBuf::from);
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/bench");
     fs::create_dir_all(&dir).expect("a directory");
     fs::write(dir.join("volumes.json"), format!("{json:#}\n")).expect("written");
 }

@@ -10,10 +10,7 @@ use demo::{Authority, Target};
 use loads::{CONNECTIONS, Load};
 use proxies::{Backend, HOST, Kind, Proxy};
 use serde_json::{Map, Value, json};
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 const ROUNDS: usize = 5;
 const IDLE: usize = 10_000;
@@ -177,6 +174,8 @@ fn memory(kind: Kind, dir: &Path, backend: &Backend, authority: &Authority) -> [
     });
     let idle = proxy.megabytes();
     assert!(runtime.block_on(connections[0].get("/")).is_ok(), "the oldest connection is still open");
+    drop(connections);
+    proxy.stop();
     [at_rest, idle]
 }
 
@@ -212,10 +211,6 @@ fn main() {
             add(name, compared(&all[..2], "MB", &[sizes.map(|sizes| sizes[nth]).into()]));
         }
     }
-
-    let text = serde_json::to_string_pretty(&report).expect("plain data");
-    let out =
-        std::env::var_os("HOLDFAST_BENCH_DIR").map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    fs::create_dir_all(&out).expect("a directory for figures");
-    fs::write(out.join("edge.json"), text + "\n").expect("figures are written");
+    all.into_iter().for_each(Proxy::stop);
+    demo::bench::report("edge", &report.into());
 }

@@ -22,7 +22,6 @@ use types::{
 pub const HOST: &str = "localhost";
 /// The name of the HTTP route.
 pub const SITE: &str = "site.test";
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holdfast");
 const START: Duration = Duration::from_secs(30);
 
 /// A command on the proxies' core, or on the other.
@@ -121,6 +120,11 @@ impl Proxy {
         Self { kind, by_name, tcp, https, authority: dir.join("ca.der"), process }
     }
 
+    /// Not by SIGKILL: an instrumented program writes its profile when it exits.
+    pub fn stop(self) {
+        self.process.terminate(START).expect("it stops");
+    }
+
     fn proc(&self, file: &str) -> String {
         assert!(Stamp::of(self.process.pid()).is_some_and(Stamp::runs), "{}", self.process.last_words());
         fs::read_to_string(format!("/proc/{}/{file}", self.process.pid())).expect("it runs")
@@ -195,7 +199,8 @@ listen https
 
 /// `holdfast edge`, enrolled at a server that is gone, with a plan on its disk that leads to the backend.
 fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
-    let mut platform = Platform::new(Path::new(PROGRAM), dir).expect("a platform");
+    let program = demo::bench::program(env!("CARGO_BIN_EXE_holdfast"));
+    let mut platform = Platform::new(Path::new(program), dir).expect("a platform");
     platform
         .start_server()
         .and_then(|()| platform.start_edge())
@@ -228,7 +233,7 @@ fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
         ..EdgePlan::default()
     };
     store(&data, Fixed(plan, CertifiedKey { fingerprint, chain, key }));
-    let mut command = pinned(PROGRAM, true);
+    let mut command = pinned(program, true);
     command
         // With less room it would close idle connections early.
         .args(["edge", "--max-connections", "12000", "--tcp-address", "127.0.0.1", "--data-dir"])

@@ -354,7 +354,7 @@ impl Cluster {
     }
 
     fn command(&self, at: usize) -> Command {
-        self.program(at, env!("CARGO_BIN_EXE_holdfast"))
+        self.program(at, demo::bench::program(env!("CARGO_BIN_EXE_holdfast")))
     }
 
     /// A program on a machine, with what the command line there goes by.
