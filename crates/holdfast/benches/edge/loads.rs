@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const CONNECTIONS: u64 = 32;
+const CONNECTIONS: u64 = 32;
 /// The argument that makes this program a load.
 pub const HANDSHAKES: &str = "--handshakes";
 /// How long a load lasts, including the turns of others.
@@ -41,11 +41,6 @@ impl Load {
         let mut command = pinned(&std::env::current_exe().expect("a program").to_string_lossy(), false);
         command.args([HANDSHAKES, &port.to_string()]).arg(authority);
         Self(command)
-    }
-
-    /// Runs it without a pause.
-    pub fn run(self) {
-        requests_of(self.start());
     }
 
     fn start(mut self) -> Child {
@@ -101,4 +96,41 @@ pub fn handshakes(port: &str, authority: &str) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let requests: u64 = runtime.block_on(join_all((0..CONNECTIONS).map(|_| client()))).into_iter().sum();
     println!("{requests} requests in {SECONDS} s");
+}
+
+/// The 99th percentile of each target's latency in microseconds. Requests come evenly at this rate, over HTTP/1.1, and go
+/// to one target for a turn. `h2load --rps` cannot do that: all of its connections send at the same moment.
+pub fn p99_in_turns(targets: &[Target], rate: f64) -> Vec<f64> {
+    let seconds = targets.len() as f64 * SECONDS.parse::<f64>().expect("a number");
+    let of_target = async |(nth, target): (usize, &Target), start: Instant| {
+        let client = async |number: u64| {
+            let (mut connection, mut times) = (target.connect().await.expect("a connection"), Vec::new());
+            let all = (number..(seconds * rate) as u64).step_by(CONNECTIONS as usize);
+            let all = all.map(|request| Duration::from_secs_f64(request as f64 / rate));
+            for at in all.filter(|at| at.div_duration_f64(TURN) as usize % targets.len() == nth) {
+                // The wait for an earlier answer counts; that for the timer, which has steps of 1 ms, does not.
+                let mut began = start + at;
+                if Instant::now() < began {
+                    tokio::time::sleep_until(began.into()).await;
+                    began = Instant::now();
+                }
+                assert_eq!(connection.get("/").await.expect("an answer").status, 200);
+                times.push(began.elapsed());
+            }
+            times
+        };
+        let mut times = join_all((0..CONNECTIONS).map(client)).await.concat();
+        times.sort_unstable();
+        times[times.len() * 99 / 100].as_micros() as f64
+    };
+    let measure = || {
+        let mut first = rustix::thread::CpuSet::new();
+        first.set(0);
+        rustix::thread::sched_setaffinity(None, &first).expect("the first core");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        // After all handshakes.
+        let start = Instant::now() + Duration::from_secs(1);
+        runtime.block_on(join_all(targets.iter().enumerate().map(|target| of_target(target, start))))
+    };
+    std::thread::scope(|scope| scope.spawn(measure).join()).expect("no request fails")
 }

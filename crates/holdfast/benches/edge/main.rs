@@ -7,7 +7,7 @@ mod loads;
 mod proxies;
 
 use demo::{Authority, Target};
-use loads::{CONNECTIONS, Load};
+use loads::Load;
 use proxies::{Backend, HOST, Kind, Proxy};
 use serde_json::{Map, Value, json};
 use std::{fs, path::Path};
@@ -132,29 +132,15 @@ fn compared(proxies: &[Proxy], unit: &str, rounds: &[Vec<f64>]) -> Map<String, V
     row
 }
 
-/// The 99th percentile of HTTP/1.1 requests at this rate, in microseconds.
-fn p99(dir: &Path, url: &str, rate: f64) -> f64 {
-    let log = dir.join("latencies");
-    fs::write(&log, "").expect("a file");
-    let rate = (rate / CONNECTIONS as f64).to_string();
-    Load::h2load(&["--h1", "--rps", &rate, "--log-file", &log.display().to_string()], url).run();
-    let text = fs::read_to_string(&log).expect("h2load's log");
-    // The first requests of the connections come all at once.
-    let times = text
-        .lines()
-        .skip(10 * CONNECTIONS as usize)
-        .filter_map(|line| line.rsplit('\t').next()?.parse().ok());
-    let mut times: Vec<u32> = times.collect();
-    times.sort_unstable();
-    f64::from(times[times.len() * 99 / 100])
-}
-
 /// The edge and HAProxy at half of HAProxy's rate.
-fn latency(dir: &Path, proxies: &[Proxy], backend: &Backend) -> Map<String, Value> {
+fn latency(proxies: &[Proxy], backend: &Backend, authority: &Authority) -> Map<String, Value> {
     let rate = HTTP1.measure(proxies)[1][1] / 2.0;
-    let round = |_| proxies.iter().map(|proxy| p99(dir, &https(proxy), rate)).collect();
-    let mut row = compared(proxies, "p99 µs", &(0..ROUNDS).map(round).collect::<Vec<_>>());
-    row.insert("without a proxy".into(), json!(p99(dir, &format!("http://{HOST}:{}/", backend.plain), rate)));
+    let target = |proxy: &Proxy| Target::tls(proxy.https, proxies::SITE, authority.der()).expect("a client");
+    let targets: Vec<_> = proxies.iter().map(target).chain([Target::plain(backend.plain)]).collect();
+    let mut rounds: Vec<_> = (0..ROUNDS).map(|_| loads::p99_in_turns(&targets, rate)).collect();
+    let direct = median(rounds.iter_mut().filter_map(Vec::pop).collect());
+    let mut row = compared(proxies, "p99 µs", &rounds);
+    row.insert("without a proxy".into(), json!(direct));
     row
 }
 
@@ -203,7 +189,7 @@ fn main() {
     };
     CASES.iter().filter(|case| is_asked(case.name)).for_each(|case| add(case.name, case.row(&all)));
     if is_asked("latency") {
-        add("latency at half of HAProxy's rate", latency(dir, &all[..2], &backend));
+        add("latency at half of HAProxy's rate", latency(&all[..2], &backend, &authority));
     }
     if is_asked("memory") {
         let sizes = [Kind::Holdfast, Kind::Haproxy].map(|kind| memory(kind, dir, &backend, &authority));
