@@ -18,7 +18,7 @@ NEXTEST := $(shell command -v cargo-nextest >/dev/null 2>&1 && echo yes)
 TESTS = RUSTC_WRAPPER="$(CURDIR)/scripts/rustc-for-tests.sh" $(if $(NEXTEST),$(CARGO) nextest run,RUST_TEST_THREADS=2 $(CARGO) test)
 APP := target/static/$(HOST)/debug/demo-app
 
-.PHONY: help setup app build package package-test demo test verify fix bench upgrade-test sim fuzz contract e2e
+.PHONY: help setup app build package release package-test demo test verify fix bench upgrade-test sim fuzz contract e2e
 
 help: ## what there is
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## (.*)/  make \1\t\2/' | expand -t 21
@@ -38,6 +38,9 @@ build: app
 
 package: ## the Debian package, in target/debian (VERSION=n: as that version)
 	scripts/package.sh $(VERSION)
+
+release: setup ## that package with profile-guided optimisation: faster, and over twice as long to build
+	program=$$(scripts/pgo.sh); PROGRAM=$$program scripts/package.sh $(VERSION)
 
 package-test: setup ## install, upgrade, restart and remove that package under systemd
 	$(ROOT) scripts/package-test.sh
@@ -59,7 +62,7 @@ fix: ## format, and apply what the lints can repair
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench: setup app ## measure; writes target/bench/*.json and prints a table
+bench: setup app ## measure the program of `make release` (or HOLDFAST_PROGRAM=path); writes target/bench/*.json and prints a table
 	scripts/bench.sh
 
 upgrade-test: setup build ## upgrade running clusters from the program of commit BASE=revision, while clients write

@@ -11,6 +11,10 @@ for manifest in crates/*/Cargo.toml; do
     package=$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -n1)
     [ $# -eq 0 ] || [ "$package" = "$1" ] || continue
     found=yes
+    if [ "$package" = holdfast ]; then
+        HOLDFAST_PROGRAM=$(realpath -e "${HOLDFAST_PROGRAM:-$(scripts/pgo.sh)}")
+        export HOLDFAST_PROGRAM
+    fi
     mapfile -t benches < <(sed -n '/^\[\[bench\]\]/,/^$/s/^name = "\(.*\)"/\1/p' "$manifest")
     for bench in "${benches[@]}"; do
         echo "bench: $package $bench" >&2

@@ -16,7 +16,7 @@ root=$work/root
 mmdebstrap --quiet --variant=minbase \
     --include=systemd-sysv,dbus,runc,conmon,nftables,iproute2,tini,ca-certificates,wireguard-tools,btrfs-progs,e2fsprogs,python3-minimal bookworm "$root"
 for version in 0.1.0~1 0.1.0~2; do
-    cp "$(scripts/package.sh "$version")" "$root/root/$version.deb"
+    cp "$(FAST=yes scripts/package.sh "$version")" "$root/root/$version.deb"
     export PROGRAM=${PROGRAM:-target/release/holdfast}
 done
 

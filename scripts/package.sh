@@ -1,18 +1,13 @@
 #!/usr/bin/env bash
 # Makes the Debian package: package.sh [VERSION]. With PROGRAM=path it takes that program instead of building one.
-# Prints where the package is.
+# FAST=yes compresses less. Prints where the package is.
 set -euo pipefail
 
 if ! command -v cargo-deb >/dev/null; then
     echo "package: cargo-deb is missing; building it takes some minutes, once" >&2
     cargo install cargo-deb --locked --debug --target-dir target/tools
 fi
-quick=()
-if [ -n "${PROGRAM:-}" ]; then
-    quick=(--fast)
-else
-    cargo build --release -p holdfast --bin holdfast
-fi
+[ -n "${PROGRAM:-}" ] || cargo build --release -p holdfast --bin holdfast
 
 # Completions and manual pages are of this very program.
 rm -rf target/package
@@ -31,4 +26,4 @@ holdfast (${1:-$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n1)}) st
  -- The Holdfast authors <maintainers@holdfast.example>  $(date -R)
 END
 
-cargo deb --quiet --no-build --no-dbgsym --no-strip "${quick[@]}" -p holdfast ${1:+--deb-version "$1"}
+cargo deb --quiet --no-build --no-dbgsym --no-strip ${FAST:+--fast} -p holdfast ${1:+--deb-version "$1"}
