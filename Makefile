@@ -62,7 +62,7 @@ fix: ## format, and apply what the lints can repair
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench: setup app ## measure the program of `make release` (or HOLDFAST_PROGRAM=path); writes target/bench/*.json and prints a table
+bench: setup app ## measure, with a program built as for `make release` or HOLDFAST_PROGRAM=path; writes target/bench/*.json and prints a table
 	scripts/bench.sh
 
 upgrade-test: setup build ## upgrade running clusters from the program of commit BASE=revision, while clients write

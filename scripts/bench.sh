@@ -4,6 +4,12 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+if [ "${1:-holdfast}" = holdfast ]; then
+    [ -n "${HOLDFAST_PROGRAM:-}" ] || HOLDFAST_PROGRAM=$(scripts/pgo.sh)
+    HOLDFAST_PROGRAM=$(realpath -e "$HOLDFAST_PROGRAM")
+    export HOLDFAST_PROGRAM
+fi
+
 mkdir -p target/bench
 found=
 for manifest in crates/*/Cargo.toml; do
@@ -11,14 +17,10 @@ for manifest in crates/*/Cargo.toml; do
     package=$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -n1)
     [ $# -eq 0 ] || [ "$package" = "$1" ] || continue
     found=yes
-    if [ "$package" = holdfast ]; then
-        HOLDFAST_PROGRAM=$(realpath -e "${HOLDFAST_PROGRAM:-$(scripts/pgo.sh)}")
-        export HOLDFAST_PROGRAM
-    fi
     mapfile -t benches < <(sed -n '/^\[\[bench\]\]/,/^$/s/^name = "\(.*\)"/\1/p' "$manifest")
     for bench in "${benches[@]}"; do
         echo "bench: $package $bench" >&2
-        HOLDFAST_BENCH_DIR=$PWD/target/bench cargo bench --quiet --workspace --bench "$bench"
+        cargo bench --quiet --workspace --bench "$bench"
     done
 done
 [ -n "$found" ] || { echo "bench: no package has a [[bench]]" >&2; exit 1; }

@@ -13,10 +13,11 @@ fi
 out=$PWD/target/pgo
 mkdir -p "$out"
 
-# build FLAGS FILE. An explicit target keeps the flags from build scripts and procedural macros.
+# build FILE FLAG... An explicit target keeps the flags from build scripts and procedural macros.
 build() {
-    RUSTFLAGS="${RUSTFLAGS:-} $1" cargo build --release -p holdfast --bin holdfast --target "$host"
-    cp "target/$host/release/holdfast" "$2"
+    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${*:2}") \
+        cargo build --release -p holdfast --bin holdfast --target "$host" --target-dir target
+    cp "target/$host/release/holdfast" "$1"
 }
 
 # train BENCH. Its figures are those of the instrumented program, and are not kept.
@@ -29,7 +30,7 @@ train() {
     "$profdata" merge -o "$out/$1.profdata" "$out/$1"/*.profraw
 }
 
-build -Cprofile-generate "$out/instrumented"
+build "$out/instrumented" -Cprofile-generate
 train edge
 HOLDFAST_BEFORE=$out/instrumented train values
 HOLDFAST_BENCH_NODES=250 train nodes
@@ -38,5 +39,6 @@ HOLDFAST_BENCH_NODES=250 train nodes
 # cold, such as those of backups and image pulls.
 "$profdata" merge --sparse -o "$out/all.profdata" "$out/values.profdata" \
     --weighted-input="5,$out/edge.profdata" --weighted-input="30,$out/nodes.profdata"
-build "-Cprofile-use=$out/all.profdata -Cllvm-args=-pgso-cold-code-only" "$out/holdfast"
+# Without the last flag, LLVM may optimise all code for size that is not hot.
+build "$out/holdfast" "-Cprofile-use=$out/all.profdata" -Cllvm-args=-pgso-cold-code-only
 echo "$out/holdfast"

@@ -98,24 +98,27 @@ pub fn handshakes(port: &str, authority: &str) {
     println!("{requests} requests in {SECONDS} s");
 }
 
-/// The 99th percentile of each target's latency in microseconds. Requests come evenly at this rate, over HTTP/1.1, and go
-/// to one target for a turn. `h2load --rps` cannot do that: all of its connections send at the same moment.
+/// The 99th percentile of each target's latency in microseconds. HTTP/1.1 requests come at this rate, in the timer's steps
+/// of 1 ms, and go to one target for a turn. With `h2load --rps` all connections would send at the same moment.
 pub fn p99_in_turns(targets: &[Target], rate: f64) -> Vec<f64> {
     let seconds = targets.len() as f64 * SECONDS.parse::<f64>().expect("a number");
     let of_target = async |(nth, target): (usize, &Target), start: Instant| {
+        // The last quarter of a turn is left for its answers.
+        let turn = nth as f64..nth as f64 + 0.75;
+        let is_turn = |at: &Duration| turn.contains(&(at.div_duration_f64(TURN) % targets.len() as f64));
         let client = async |number: u64| {
             let (mut connection, mut times) = (target.connect().await.expect("a connection"), Vec::new());
             let all = (number..(seconds * rate) as u64).step_by(CONNECTIONS as usize);
-            let all = all.map(|request| Duration::from_secs_f64(request as f64 / rate));
-            for at in all.filter(|at| at.div_duration_f64(TURN) as usize % targets.len() == nth) {
-                // The wait for an earlier answer counts; that for the timer, which has steps of 1 ms, does not.
-                let mut began = start + at;
-                if Instant::now() < began {
-                    tokio::time::sleep_until(began.into()).await;
-                    began = Instant::now();
+            // When the last answer would have come with an exact timer. The wait for it counts, that for the timer does not.
+            let mut answered = Duration::ZERO;
+            for at in all.map(|request| Duration::from_secs_f64(request as f64 / rate)).filter(is_turn) {
+                if Instant::now() < start + at {
+                    tokio::time::sleep_until((start + at).into()).await;
                 }
+                let began = Instant::now();
                 assert_eq!(connection.get("/").await.expect("an answer").status, 200);
-                times.push(began.elapsed());
+                answered = answered.max(at) + began.elapsed();
+                times.push(answered - at);
             }
             times
         };

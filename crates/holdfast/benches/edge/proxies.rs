@@ -122,7 +122,8 @@ impl Proxy {
 
     /// Not by SIGKILL: an instrumented program writes its profile when it exits.
     pub fn stop(self) {
-        self.process.terminate(START).expect("it stops");
+        let status = self.process.terminate(START).expect("it stops");
+        assert!(status.success() || !matches!(self.kind, Kind::Holdfast), "{status}");
     }
 
     fn proc(&self, file: &str) -> String {
