@@ -236,9 +236,12 @@ impl MemberLog {
     /// Handles the refusal of this directory by another member, which knows it for an older copy: marks the
     /// directory, so that it is not started again, and ends the process. Blocks for one sync.
     pub fn refused(&self, why: &str) {
+        // Members refuse at the same time. A second write would fail, and end the process before the first is done.
+        let one_at_a_time = self.marker.lock().expect("no code panics while it holds this lock");
         if let Err(error) = stale_copy_marker::save(&*self.store.disk, &self.store.dir, why) {
             tracing::error!(%error, "that this member was refused cannot be noted");
         }
+        drop(one_at_a_time);
         self.fail(why);
     }
 
