@@ -211,6 +211,8 @@ impl Wire {
         let kept = builder(self.pin, self.local.as_deref().map(|(_, socket)| socket)).and_then(|builder| {
             let idle = Duration::from(limits::NODE_CONNECTION_IDLE);
             let builder = builder.pool_max_idle_per_host(2).pool_idle_timeout(idle);
+            // The kernel would go on sending a renewal that was given up, and it could extend a lease much later.
+            let builder = builder.tcp_user_timeout(Duration::from(limits::LEASE_ANSWER));
             builder.build().map_err(|error| innermost(&error))
         });
         let kept = kept.map_err(|why| ClientError::NotSent { server: self.server.clone(), why })?;
