@@ -538,6 +538,21 @@ fn a_directory_that_was_refused_is_not_started_again() {
 }
 
 #[test]
+fn a_directory_that_members_refuse_at_once_is_marked_before_the_process_ends() {
+    for seed in 0..500 {
+        let disk = SimDisk::new(seed);
+        plain(&disk);
+        let ((log, _), together) = (member(&disk), std::sync::Barrier::new(4));
+        let refuse = || {
+            together.wait();
+            log.refused("it runs twice");
+            assert!(rt::Disk::read(&disk, &Path::new(DIR).join("refused")).is_ok(), "seed {seed}");
+        };
+        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(refuse))));
+    }
+}
+
+#[test]
 fn what_is_cut_is_kept_aside_first_and_the_oldest_stay() {
     let disk = SimDisk::new(1);
     Wal::create_member(&share(&disk), Path::new(DIR), "aside", id(1)).expect("creates");
