@@ -6,6 +6,7 @@
 pub mod access_log;
 pub mod certificate;
 mod config;
+pub mod cookie;
 mod counter;
 pub mod hex;
 pub mod history;

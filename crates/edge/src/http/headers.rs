@@ -8,13 +8,13 @@ use hyper::{
     HeaderMap, Method, Request, Uri, Version,
     body::Body,
     header::{
-        CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
-        UPGRADE,
+        CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, SET_COOKIE, TE,
+        TRANSFER_ENCODING, UPGRADE,
     },
     http::uri::{Authority, Scheme},
 };
 use std::{net::IpAddr, sync::Arc};
-use types::{HostName, manifest::HttpVersion};
+use types::{HostName, cookie, manifest::HttpVersion};
 
 /// The header with the id of a request.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -117,13 +117,26 @@ pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(UPGRADE, protocol);
 }
 
-/// Removes what the client says about itself and its connection.
+/// Removes what the client says about itself and its connection, and the cookies of the web console.
 pub fn clean_request(headers: &mut HeaderMap) {
     let wants_trailers = elements(headers, TE).any(|coding| coding.eq_ignore_ascii_case(b"trailers"));
     remove(headers, is_reserved);
+    remove_console_cookies(headers);
     if wants_trailers {
         // gRPC servers refuse requests without it.
         headers.insert(TE, HeaderValue::from_static("trailers"));
+    }
+}
+
+fn remove_console_cookies(headers: &mut HeaderMap) {
+    let pairs = || headers.get_all(COOKIE).into_iter().flat_map(|value| cookie::pairs(value.as_bytes()));
+    if !pairs().any(cookie::is_reserved) {
+        return;
+    }
+    let kept = pairs().filter(|pair| !cookie::is_reserved(pair)).collect::<Vec<_>>().join(&b"; "[..]);
+    headers.remove(COOKIE);
+    if !kept.is_empty() {
+        headers.insert(COOKIE, HeaderValue::from_bytes(&kept).expect("made of valid values"));
     }
 }
 
@@ -177,7 +190,8 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes what is about the connection to the backend. `Err`: the body has a transfer coding that was not asked for.
+/// Removes what is about the connection to the backend, and cookies that would replace those of the web console. `Err`:
+/// the body has a transfer coding that was not asked for.
 pub fn prepare_response(headers: &mut HeaderMap) -> Result<(), &'static str> {
     if headers.contains_key(TRANSFER_ENCODING) {
         if !elements(headers, TRANSFER_ENCODING).all(|coding| coding.eq_ignore_ascii_case(b"chunked")) {
@@ -186,5 +200,12 @@ pub fn prepare_response(headers: &mut HeaderMap) -> Result<(), &'static str> {
         headers.remove(CONTENT_LENGTH);
     }
     remove(headers, |_| false);
+    let is_console = |value: &HeaderValue| cookie::is_reserved(value.as_bytes());
+    if headers.get_all(SET_COOKIE).iter().any(is_console) {
+        let kept: Vec<_> =
+            headers.get_all(SET_COOKIE).iter().filter(|value| !is_console(value)).cloned().collect();
+        headers.remove(SET_COOKIE);
+        headers.extend(kept.into_iter().map(|value| (SET_COOKIE, value)));
+    }
     Ok(())
 }

@@ -1,0 +1,42 @@
+//! The cookies of the web console. Servers set them; edges keep them from apps, because browsers send a cookie to every
+//! port of its host (RFC 6265, 8.5).
+
+/// The cookie of a session.
+pub const SESSION: &str = "holdfast";
+/// The cookie of a browser in which a user has logged in before.
+pub const DEVICE: &str = "holdfast-device";
+/// The cookie of a login that is in progress at a provider.
+pub const LOGIN: &str = "holdfast-login";
+/// Their prefix over TLS. Browsers accept such a cookie only from its own host, and only over TLS.
+pub const HOST_PREFIX: &str = "__Host-";
+
+/// The `NAME=VALUE` pairs of a `Cookie` header. Bytes, because the values of other programs need not be ASCII.
+pub fn pairs(header: &[u8]) -> impl Iterator<Item = &[u8]> {
+    header.split(|byte| *byte == b';').map(<[u8]>::trim_ascii)
+}
+
+/// Whether a pair, or the value of a `Set-Cookie` header, is one of the console's cookies.
+pub fn is_reserved(cookie: &[u8]) -> bool {
+    // Browsers send a cookie with an empty name as its value alone.
+    let mut parts = cookie.split(|byte| *byte == b'=').map(<[u8]>::trim_ascii);
+    let name = parts.find(|part| !part.is_empty()).unwrap_or_default();
+    let name = name.strip_prefix(HOST_PREFIX.as_bytes()).unwrap_or(name);
+    [SESSION, DEVICE, LOGIN].iter().any(|reserved| reserved.as_bytes() == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_exact_names_are_reserved() {
+        for cookie in
+            ["holdfast=a", "__Host-holdfast=a; Secure", " holdfast-device = a", "__Host-holdfast-login="]
+        {
+            assert!(is_reserved(cookie.as_bytes()), "{cookie}");
+        }
+        for cookie in ["", "a=holdfast", "myholdfast=a", "holdfast-theme=dark", "__Host-id=a; holdfast=a"] {
+            assert!(!is_reserved(cookie.as_bytes()), "{cookie}");
+        }
+    }
+}
