@@ -233,6 +233,7 @@ mod tests {
             cluster: "ours".into(),
             servers: servers.iter().map(ToString::to_string).collect(),
             reserved: None,
+            server_names: None,
             renew_in: None,
         })
     }

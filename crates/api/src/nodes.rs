@@ -227,6 +227,9 @@ pub struct LeaseAnswer {
     /// the server knows all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved: Option<BTreeSet<u16>>,
+    /// Host names of servers, which edges must not serve. Absent for agents, and from older servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_names: Option<BTreeSet<types::HostName>>,
     /// When to renew next, unless something changes. Absent in small clusters, and from older servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renew_in: Option<DurationMs>,

@@ -325,6 +325,7 @@ proptest! {
         same(LeaseAnswer {
             generation: Generation::new(seed.n), server_time: Timestamp::from_ms(seed.n), cluster: seed.text.clone(),
             servers: vec![seed.text.clone()], reserved: seed.some.then(|| [seed.small() as u16].into()),
+            server_names: seed.some.then(|| ["console.example".parse().expect("a host name")].into()),
             renew_in: seed.some.then(|| types::DurationMs::from_ms(u64::from(seed.small()))),
         });
         let instance = InstanceId::from_u128(seed.bits);

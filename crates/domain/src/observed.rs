@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 use types::{
-    DurationMs, Generation, InstanceId, NodeId, PortRange, Timestamp, limits,
+    DurationMs, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
     plan::{Listening, Reason},
     volume::NodeVolumes,
 };
@@ -21,6 +21,8 @@ pub struct Observed {
     pub node_lease: Option<DurationMs>,
     /// The ports that this server itself listens on.
     pub listens: BTreeSet<u16>,
+    /// The host names that operators have configured for servers.
+    pub server_names: BTreeSet<HostName>,
     /// The port range for developers' routes, as configured on this server.
     pub route_ports: PortRange,
     /// This server was told to order no certificates.

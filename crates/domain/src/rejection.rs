@@ -1,6 +1,10 @@
 //! Rejections: a rule forbids a command. Nothing has happened then.
 
-use crate::{config::ConfigRefusal, routes::ports::PortRefusal, secrets::SecretRefusal};
+use crate::{
+    config::ConfigRefusal,
+    routes::{ports::PortRefusal, server_names::HostRefusal},
+    secrets::SecretRefusal,
+};
 use types::{Name, RequestId, manifest::Unsound};
 
 /// The rule that forbids a command, with what the caller needs to go on.
@@ -74,6 +78,8 @@ pub enum Rejection {
     #[error(transparent)]
     Port(#[from] PortRefusal),
     #[error(transparent)]
+    Host(#[from] HostRefusal),
+    #[error(transparent)]
     Range(#[from] crate::RangeRefusal),
     #[error(transparent)]
     Volume(#[from] crate::volumes::VolumeRefusal),
@@ -110,6 +116,7 @@ impl Rejection {
             Self::Config(refusal) => refusal.code(),
             Self::Secrets(refusal) => refusal.code(),
             Self::Port(refusal) => refusal.code(),
+            Self::Host(refusal) => refusal.code(),
             Self::Volume(refusal) => refusal.code(),
         }
     }

@@ -9,15 +9,13 @@
 use crate::{
     backend::{Backends, InstanceMetrics},
     hosts::Host,
+    ports::Reserved,
     routing_table::{LeftOut, Table},
 };
 use parking_lot::{Mutex, RwLock};
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicU64, Ordering::Acquire, fence},
-    },
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicU64, Ordering::Acquire, fence},
 };
 use tokio::{sync::Notify, time::Instant};
 use types::{Generation, InstanceId, plan::EdgePlan};
@@ -58,12 +56,11 @@ impl ActiveTable {
         Arc::clone(&self.current.read())
     }
 
-    /// Applies a plan to all connections that look for a backend from now on. `reserved`: ports that Holdfast itself
-    /// uses.
+    /// Applies a plan to all connections that look for a backend from now on.
     ///
     /// # Panics
     /// If the plan is older than the one in effect. The caller checks that; this protects `generation_never_falls`.
-    pub fn change(&self, plan: &EdgePlan, reserved: &BTreeSet<u16>) -> Vec<LeftOut> {
+    pub fn change(&self, plan: &EdgePlan, reserved: &Reserved) -> Vec<LeftOut> {
         let mut replaced = self.replaced.lock();
         let mut backends = self.backends.lock();
         let table = Arc::new(Table::build(plan, reserved, &mut backends, Arc::clone(&self.changed)));

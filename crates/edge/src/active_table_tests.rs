@@ -52,7 +52,7 @@ impl Drop for EndOnDrop<'_> {
 fn acked_means_unused() {
     const GENERATIONS: u64 = 3000;
     let (active, over) = (ActiveTable::new(), AtomicBool::new(false));
-    active.change(&plan(1, vec![route(1, vec![backend(1)])]), &BTreeSet::new());
+    active.change(&plan(1, vec![route(1, vec![backend(1)])]), &Reserved::default());
     std::thread::scope(|scope| {
         let _end = EndOnDrop(&over);
         for _ in 0..3 {
@@ -72,7 +72,7 @@ fn acked_means_unused() {
         let mut settled: BTreeMap<u64, (Arc<InstanceCounters>, u64)> = BTreeMap::new();
         let mut checked = 0;
         for generation in 2..=GENERATIONS {
-            active.change(&plan(generation, vec![route(1, vec![backend(generation)])]), &BTreeSet::new());
+            active.change(&plan(generation, vec![route(1, vec![backend(generation)])]), &Reserved::default());
             let acknowledged = active.acknowledged().get();
             let draining = active.draining();
             for metrics in active.instance_metrics() {
@@ -101,11 +101,11 @@ fn acked_means_unused() {
 #[test]
 fn a_table_in_use_delays_the_acknowledgement_of_later_ones() {
     let active = ActiveTable::new();
-    active.change(&plan(1, vec![]), &BTreeSet::new());
+    active.change(&plan(1, vec![]), &Reserved::default());
     let first = active.table();
-    active.change(&plan(2, vec![]), &BTreeSet::new());
+    active.change(&plan(2, vec![]), &Reserved::default());
     let second = active.table();
-    active.change(&plan(3, vec![]), &BTreeSet::new());
+    active.change(&plan(3, vec![]), &Reserved::default());
     assert_eq!((active.acknowledged().get(), active.generation().get()), (1, 3));
     drop(first);
     assert_eq!(active.acknowledged().get(), 2);
@@ -116,13 +116,13 @@ fn a_table_in_use_delays_the_acknowledgement_of_later_ones() {
 #[test]
 fn backend_state_survives_a_new_table() {
     let active = ActiveTable::new();
-    active.change(&plan(1, vec![route(1, vec![backend(1), backend(2)])]), &BTreeSet::new());
+    active.change(&plan(1, vec![route(1, vec![backend(1), backend(2)])]), &Reserved::default());
     let target = Arc::clone(&active.table().by_port(1).expect("it is there").backends[0].target);
     target.refused(active.now_ms());
     let open = OpenConnection::new(Arc::clone(&target.counters));
-    active.change(&plan(2, vec![route(1, vec![backend(2)])]), &BTreeSet::new());
+    active.change(&plan(2, vec![route(1, vec![backend(2)])]), &Reserved::default());
     assert_eq!(active.draining(), [backend(1).instance]);
-    active.change(&plan(3, vec![route(1, vec![backend(1)])]), &BTreeSet::new());
+    active.change(&plan(3, vec![route(1, vec![backend(1)])]), &Reserved::default());
     assert_eq!(active.draining(), [], "it is in the plan again");
     let again = Arc::clone(&active.table().by_port(1).expect("it is there").backends[0].target);
     assert!(Arc::ptr_eq(&target, &again) && again.is_ejected());
@@ -135,7 +135,7 @@ fn a_table_keeps_environments_and_names_apart() {
     let foreign = Backend { env: EnvId::from_u128(2), ..backend(2) };
     let active = ActiveTable::new();
     let routes = vec![route(1, vec![foreign.clone(), backend(1)]), route(1, vec![backend(3)])];
-    let left_out = active.change(&plan(1, routes), &BTreeSet::new());
+    let left_out = active.change(&plan(1, routes), &Reserved::default());
     assert_eq!(left_out.len(), 2);
     assert!(left_out[0].to_string().contains("may not serve"), "{}", left_out[0]);
     assert!(left_out[1].to_string().contains("claims the port 1"), "{}", left_out[1]);

@@ -10,6 +10,7 @@ use crate::{
     edge::Shared,
     listener,
     plan_store::{Accepted, PlanStore, Refused},
+    ports::Reserved,
 };
 use api::ClientError;
 use futures_util::StreamExt;
@@ -42,8 +43,8 @@ pub struct Follower {
     ports: BTreeMap<u16, CancellationToken>,
     /// Closes the listener for plain HTTP, if it is wanted.
     http: Option<CancellationToken>,
-    /// The ports that servers reserve.
-    reserved: watch::Receiver<BTreeSet<u16>>,
+    /// What servers reserve.
+    reserved: watch::Receiver<Reserved>,
 }
 
 impl Follower {
@@ -155,14 +156,14 @@ impl Follower {
         }
     }
 
-    /// Closes the ports that servers have reserved since the last call, and opens those that are free again.
+    /// Closes the ports and names that servers have reserved since the last call, and opens those that are free again.
     async fn update_reserved(&mut self) {
-        let ports = self.reserved.borrow_and_update().clone();
-        if ports == *self.store().reserved() {
+        let reserved = self.reserved.borrow_and_update().clone();
+        if reserved == *self.store().reserved() {
             return;
         }
-        if let Err(error) = self.with_store(move |store| store.reserve(ports)).await {
-            tracing::warn!(%error, "the reserved ports cannot be stored for the next start");
+        if let Err(error) = self.with_store(move |store| store.reserve(reserved)).await {
+            tracing::warn!(%error, "the reserved ports and names cannot be stored for the next start");
         }
         if let Some(plan) = self.store().held().cloned() {
             self.activate(&plan);
@@ -286,7 +287,7 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
                 let next = Instant::now() + answer.pause();
                 regular = if due { next } else { regular.min(next) };
                 shared.meter.answered_ms.store(shared.active.now_ms(), Relaxed);
-                shared.ports.reserve(answer.reserved);
+                shared.ports.reserve(answer.reserved, answer.server_names);
                 lagging = if answer.generation > shared.active.generation() { lagging + 1 } else { 0 };
                 None
             }

@@ -6,13 +6,14 @@
 //! - a plan of another log is refused, unless that log has adopted the one of the plan held: an operator must solve it
 //!   if two control planes claim the same edge.
 //!
-//! The file also has the ports that servers have reserved. It is a [`Slot`] with JSON content: see [`Stored`].
+//! The file also has the ports and names that servers have reserved. It is a [`Slot`] with JSON content: see [`Stored`].
 
+use crate::ports::Reserved;
 use rt::{Disk, Slot, SlotError};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 use types::{
-    Generation,
+    Generation, HostName,
     history::{Held, Misfit, follows},
     plan::EdgePlan,
 };
@@ -27,6 +28,9 @@ struct Stored<P> {
     /// Missing in files of older versions.
     #[serde(default)]
     reserved: BTreeSet<u16>,
+    /// Missing in files of older versions.
+    #[serde(default)]
+    server_names: BTreeSet<HostName>,
     plan: P,
 }
 
@@ -91,7 +95,7 @@ pub enum Accepted {
 pub struct PlanStore {
     slot: Slot,
     held: Option<Arc<EdgePlan>>,
-    reserved: BTreeSet<u16>,
+    reserved: Reserved,
 }
 
 impl PlanStore {
@@ -111,26 +115,31 @@ impl PlanStore {
             Err(error) => return Err(error.into()),
         };
         let stored = bytes.map(|bytes| decode(&bytes, slot.path())).transpose()?;
-        let (held, reserved) = stored.map(|stored| (Arc::new(stored.plan), stored.reserved)).unzip();
+        let (held, reserved) = stored
+            .map(|stored| {
+                (Arc::new(stored.plan), Reserved { ports: stored.reserved, names: stored.server_names })
+            })
+            .unzip();
         Ok(Self { slot, held, reserved: reserved.unwrap_or_default() })
     }
 
-    /// The stored ports that servers have reserved.
-    pub fn reserved(&self) -> &BTreeSet<u16> {
+    /// What servers have reserved, as it was stored.
+    pub fn reserved(&self) -> &Reserved {
         &self.reserved
     }
 
-    /// Stores the ports that servers reserve, if there is a plan yet. Blocks on the disk.
+    /// Stores what servers reserve, if there is a plan yet. Blocks on the disk.
     ///
     /// # Errors
-    /// They cannot be stored. They are stored with the next plan.
-    pub fn reserve(&mut self, ports: BTreeSet<u16>) -> Result<(), SlotError> {
-        self.reserved = ports;
+    /// It cannot be stored. It is stored with the next plan.
+    pub fn reserve(&mut self, reserved: Reserved) -> Result<(), SlotError> {
+        self.reserved = reserved;
         self.held.clone().map_or(Ok(()), |plan| self.store(&plan))
     }
 
     fn store(&mut self, plan: &EdgePlan) -> Result<(), SlotError> {
-        let stored = Stored { format: FORMAT, reserved: self.reserved.clone(), plan };
+        let Reserved { ports, names } = self.reserved.clone();
+        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, plan };
         self.slot.store(&serde_json::to_vec(&stored).expect("a plan has only text keys"))
     }
 

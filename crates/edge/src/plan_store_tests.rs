@@ -36,12 +36,10 @@ fn a_plan_is_there_again_after_a_restart() {
     assert_eq!(store.name().generation, Generation::ZERO);
     assert!(matches!(store.accept(plan(3)), Ok(Accepted::New(_))));
     assert!(matches!(store.accept(plan(3)), Ok(Accepted::Same)));
-    store.reserve([7170].into()).expect("room");
+    let reserved = Reserved { ports: [7170].into(), names: ["one.example".parse().expect("a name")].into() };
+    store.reserve(reserved.clone()).expect("room");
     let again = open(&disk).expect("a good disk");
-    assert_eq!(
-        (again.held().map(|held| (**held).clone()), again.reserved()),
-        (Some(plan(3)), &[7170].into())
-    );
+    assert_eq!((again.held().map(|held| (**held).clone()), again.reserved()), (Some(plan(3)), &reserved));
 }
 
 #[test]

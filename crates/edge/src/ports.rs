@@ -1,7 +1,8 @@
-//! Ports that no route may use, and ports that other programs on this machine listen on.
+//! Ports and host names that no route may use, and ports that other programs on this machine listen on.
 //!
 //! A port that Holdfast itself uses is never opened for a route: a server that restarts would find it taken, and its
-//! clients would send their tokens to an app. The edge knows some of these ports itself, and servers send the others.
+//! clients would send their tokens to an app. The edge knows some of these ports itself, and servers send the others,
+//! and their host names.
 
 use parking_lot::Mutex;
 use socket2::{Socket, Type};
@@ -11,7 +12,7 @@ use std::{
     io::{self, BufRead, BufReader, Read},
 };
 use tokio::sync::watch;
-use types::limits;
+use types::{HostName, limits};
 
 /// The kernel's lists of TCP sockets.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
@@ -23,13 +24,22 @@ const BY_FAMILY: u16 = 20;
 const HEADER: usize = 16;
 const QUERY: usize = 56;
 
+/// What Holdfast itself uses, and no route gets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reserved {
+    /// TCP ports.
+    pub ports: BTreeSet<u16>,
+    /// Host names of servers.
+    pub names: BTreeSet<HostName>,
+}
+
 /// The reserved and open ports.
 #[derive(Debug)]
 pub struct Ports {
     /// Ports of Holdfast that the edge knows itself.
     pub own: BTreeSet<u16>,
-    /// Ports that servers have reserved.
-    pub by_servers: watch::Sender<BTreeSet<u16>>,
+    /// What servers have reserved.
+    pub by_servers: watch::Sender<Reserved>,
     /// Ports that are open for routes.
     open: Mutex<BTreeSet<u16>>,
 }
@@ -44,24 +54,25 @@ impl Drop for Open<'_> {
 }
 
 impl Ports {
-    /// `own`: ports that the edge knows itself. `by_servers`: ports that servers have reserved before.
-    pub fn new(own: BTreeSet<u16>, by_servers: BTreeSet<u16>) -> Self {
+    /// `own`: ports that the edge knows itself. `by_servers`: what servers have reserved before.
+    pub fn new(own: BTreeSet<u16>, by_servers: Reserved) -> Self {
         Self { own, by_servers: watch::Sender::new(by_servers), open: Mutex::default() }
     }
 
-    /// All ports that no route may use.
-    pub fn reserved(&self) -> BTreeSet<u16> {
-        &self.own | &self.by_servers.borrow()
+    /// All that no route may use.
+    pub fn reserved(&self) -> Reserved {
+        let mut reserved = self.by_servers.borrow().clone();
+        reserved.ports.extend(&self.own);
+        reserved
     }
 
-    /// Updates the ports that servers reserve. `None` changes nothing: it comes from older servers, and from those that
-    /// have just started and do not know all ports yet.
-    pub fn reserve(&self, ports: Option<BTreeSet<u16>>) {
-        let Some(ports) = ports else { return };
+    /// Updates what servers reserve. `None` changes nothing: it comes from older servers, and from those that have just
+    /// started and do not know all ports yet.
+    pub fn reserve(&self, ports: Option<BTreeSet<u16>>, names: Option<BTreeSet<HostName>>) {
         self.by_servers.send_if_modified(|known| {
-            let is_new = *known != ports;
-            *known = ports;
-            is_new
+            let ports = ports.unwrap_or_else(|| known.ports.clone());
+            let names = names.unwrap_or_else(|| known.names.clone());
+            std::mem::replace(known, Reserved { ports, names }) != *known
         });
     }
 
@@ -157,7 +168,7 @@ mod tests {
 
     #[test]
     fn only_listeners_of_other_programs_are_listed() {
-        let ports = Ports::new([7070].into(), BTreeSet::new());
+        let ports = Ports::new([7070].into(), Reserved::default());
         for any in ["127.0.0.1:0", "[::1]:0"] {
             // A machine need not have both families.
             let Ok(listener) = TcpListener::bind(any) else { continue };

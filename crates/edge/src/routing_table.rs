@@ -3,13 +3,15 @@
 //! A table is built from a plan and never changed. Its invariants:
 //! - `no_cross_env_route`: a route has only backends of its own environment;
 //! - a name or port belongs to one route: if two claim it, the one with the lower id gets it;
-//! - a port that Holdfast itself uses belongs to no route, also while the server on it restarts.
+//! - a port that Holdfast itself uses belongs to no route, also while the server on it restarts;
+//! - the name of a server belongs to no route, and no wildcard covers it.
 //!
 //! Parts of the plan that break an invariant are left out and listed in [`Table::left_out`]. The rest is used.
 
 use crate::{
     backend::{Backends, Target},
     connect::FirstSpeakers,
+    ports::Reserved,
 };
 use rt::metrics::Histogram;
 use std::{
@@ -43,6 +45,8 @@ pub struct Table {
     http: HashMap<HostPattern, Paths>,
     /// HTTP routes of wildcards, by the name after `*.`.
     wildcards: HashMap<String, Paths>,
+    /// Names of servers.
+    reserved: BTreeSet<HostName>,
     /// Notified when the table is dropped, that is, when no connection uses it any more.
     released: Arc<Notify>,
 }
@@ -143,12 +147,12 @@ pub enum LeftOut {
         /// Its name or port.
         matches: RouteMatch,
     },
-    /// A route on a port that Holdfast itself uses.
+    /// A route on a port or a name that Holdfast itself uses.
     Reserved {
         /// The route.
         route: RouteId,
-        /// The port.
-        listen: u16,
+        /// Its name or port.
+        matches: RouteMatch,
     },
 }
 
@@ -166,8 +170,11 @@ impl fmt::Display for LeftOut {
             Self::Duplicate { route, matches } => {
                 write!(f, "{route} claims the name {matches}, which belongs to another route")
             }
-            Self::Reserved { route, listen } => {
+            Self::Reserved { route, matches: RouteMatch::Tcp { listen } } => {
                 write!(f, "{route} claims the port {listen}, which Holdfast itself uses")
+            }
+            Self::Reserved { route, matches } => {
+                write!(f, "{route} claims the name {matches}, which belongs to a server")
             }
         }
     }
@@ -185,26 +192,33 @@ impl Table {
             wildcards: HashMap::new(),
             tls: HashMap::new(),
             tcp: BTreeMap::new(),
+            reserved: BTreeSet::new(),
             released,
         }
     }
 
-    /// Builds the table of a plan. `reserved`: ports that Holdfast itself uses.
+    /// Builds the table of a plan.
     pub fn build(
         plan: &EdgePlan,
-        reserved: &BTreeSet<u16>,
+        reserved: &Reserved,
         backends: &mut Backends,
         released: Arc<Notify>,
     ) -> Self {
         let mut table = Self::empty(released);
         table.generation = plan.generation;
         table.name = plan.name();
+        table.reserved.clone_from(&reserved.names);
         let mut taken = BTreeSet::new();
         for (id, route) in &plan.routes {
-            if let RouteMatch::Tcp { listen } = route.matches
-                && reserved.contains(&listen)
-            {
-                table.left_out.push(LeftOut::Reserved { route: *id, listen });
+            let is_reserved = match &route.matches {
+                RouteMatch::Tcp { listen } => reserved.ports.contains(listen),
+                RouteMatch::Tls { host } => reserved.names.contains(host),
+                RouteMatch::Http { host, .. } => {
+                    host.exact().is_some_and(|host| reserved.names.contains(&host))
+                }
+            };
+            if is_reserved {
+                table.left_out.push(LeftOut::Reserved { route: *id, matches: route.matches.clone() });
                 continue;
             }
             if !taken.insert(&route.matches) {
@@ -254,6 +268,7 @@ impl Table {
             (Some(route), Some(paths)) if route.backends.is_empty() => Some(Named::Http(paths)),
             (Some(route), _) => Some(Named::Passthrough(route)),
             (None, Some(paths)) => Some(Named::Http(paths)),
+            (None, None) if self.reserved.contains(name) => None,
             (None, None) => self.wildcards.get(name.as_str().split_once('.')?.1).map(Named::Http),
         }
     }

@@ -220,7 +220,9 @@ impl acme::Host for Leader {
     fn wanted(&self) -> Vec<Wanted> {
         let state = self.core.state();
         self.acme.repeated.lock().retain(|host, _| state.org_of_host(host).is_some());
-        let hosts = state.http_hosts().filter(|(org, host)| state.needs_acme(*org, host));
+        let reserved = self.core.heartbeats().with_leases(|all| all.server_names.clone());
+        let is_open = |host: &HostPattern| host.exact().is_none_or(|name| !reserved.contains(&name));
+        let hosts = state.http_hosts().filter(|(org, host)| is_open(host) && state.needs_acme(*org, host));
         hosts.map(|(org, host)| self.acme.wanted(&state, org, host)).collect()
     }
 

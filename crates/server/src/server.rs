@@ -8,7 +8,7 @@ use crate::{
     core::{Answer, Core, StartError, reconciler},
     encryption::{Keyring, Source},
     http::{self, Listener, serve::Transport, sessions::providers},
-    peer::{ApiCertificates, CaError, Identity},
+    peer::{ApiCertificates, CaError, Identity, host_of},
     secret::Secret,
     webhooks::{self, Webhooks},
 };
@@ -25,7 +25,7 @@ use std::{
 };
 use tokio::{net::TcpListener, runtime::Handle, task::JoinSet};
 use tokio_util::sync::CancellationToken;
-use types::{Name, NodeId, PortRange, Timestamp, limits};
+use types::{HostName, Name, NodeId, PortRange, Timestamp, limits};
 
 /// The configuration of a server.
 #[derive(Clone, Debug)]
@@ -34,6 +34,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The address of the HTTP API.
     pub listen: SocketAddr,
+    /// Host names by which clients reach servers, besides those in the addresses of members.
+    pub server_names: Vec<HostName>,
     /// The first org of a new log.
     pub org: Name,
     /// Automatic backups; none if not configured.
@@ -56,6 +58,15 @@ pub struct Config {
     pub master_key: Option<Source>,
     /// The web console, if enabled.
     pub console: Option<http::Pages>,
+}
+
+impl Config {
+    /// [`Self::server_names`], and the host to which login providers send browsers.
+    fn names(&self) -> Vec<HostName> {
+        let of_providers =
+            self.providers.iter().filter_map(|all| HostName::from_wire(host_of(&all.url)).ok());
+        self.server_names.iter().cloned().chain(of_providers).collect()
+    }
 }
 
 /// Why a server does not start or has ended.
@@ -178,7 +189,7 @@ impl Server {
             let (cluster, stop) = (cluster.clone(), stop_peers.clone());
             tokio::spawn(async move { cluster.serve(peers, stop).await });
         }
-        let begun = match shown(&cluster, config.listen) {
+        let begun = match shown(&cluster, &config) {
             Ok(tls) => fold_and_begin(&cluster, &config.org, config.master_key.clone())
                 .await
                 .map(|begun| (begun, tls)),
@@ -189,6 +200,7 @@ impl Server {
                 let listens = [Some(address), cluster.settings().listen].into_iter().flatten();
                 let listens = listens.map(|address| address.port()).collect();
                 core.heartbeats().set_ports(listens, config.route_ports);
+                cluster.reserve_names(&core, &config.names());
                 core.heartbeats().set_acme_off(!config.acme.is_on());
                 Ok(Self { config, core, cluster, address, tls, owner, listener, writer, stop_peers })
             }
@@ -239,6 +251,7 @@ impl Server {
         reconciler::spawn_all(&mut parts, &self.core, &stop);
         let (audit, recording) = record(&self.cluster, &self.core);
         let (shown, pin) = self.tls.unzip();
+        let names = self.config.names();
         let webhooks = Webhooks::new(self.config.webhooks, self.config.egress.clone());
         let options = http::Options {
             cluster: Some(self.cluster.clone()),
@@ -263,7 +276,7 @@ impl Server {
             parts.spawn(backups.run(core.clone(), log, cluster.data_dir().join("log"), stop.clone()));
         }
         cluster.start_services(Services { core: core.clone(), router: router.clone(), audit, backups });
-        parts.spawn(cluster.clone().keep_members(core.clone(), stop.clone()));
+        parts.spawn(cluster.clone().keep_members(core.clone(), names, stop.clone()));
         parts.spawn(cluster.clone().persist_commit_index(stop.clone()));
         parts.spawn(cluster.clone().report_fitness(core.clone(), stop.clone()));
         parts.spawn(cluster.clone().monitor_health(stop.clone()));
@@ -303,15 +316,18 @@ impl Server {
 
 /// The certificate of the API. Required on addresses that other machines can reach, because plain HTTP would expose
 /// tokens.
-fn shown(
-    cluster: &Cluster,
-    address: SocketAddr,
-) -> Result<Option<(ApiCertificates, Fingerprint)>, ServerError> {
-    let (dir, identity) = (cluster.data_dir(), cluster.identity());
+fn shown(cluster: &Cluster, config: &Config) -> Result<Option<(ApiCertificates, Fingerprint)>, ServerError> {
+    let (dir, identity, address) = (cluster.data_dir(), cluster.identity(), config.listen);
     let clock = Arc::new(MajorityClock(cluster.clone()));
     let of = || {
         Ok((
-            ApiCertificates::of(dir, cluster.name(), identity, cluster.settings().hosts(), clock)?,
+            ApiCertificates::of(
+                dir,
+                cluster.name(),
+                identity,
+                cluster.settings().hosts(&config.names()),
+                clock,
+            )?,
             Fingerprint(identity.fingerprint()?),
         ))
     };
@@ -353,7 +369,7 @@ impl Clock for MajorityClock {
 fn known_before(config: &Config) -> Option<ApiCertificates> {
     let (dir, settings) = (&config.data_dir, Settings::load(&config.data_dir).ok()?.unwrap_or_default());
     let (name, identity) = stored_identity(dir)?;
-    ApiCertificates::of(dir, &name, &identity, settings.hosts(), Arc::new(SystemClock)).ok()
+    ApiCertificates::of(dir, &name, &identity, settings.hosts(&config.names()), Arc::new(SystemClock)).ok()
 }
 
 /// The cluster and the member of a data directory.
@@ -570,16 +586,15 @@ async fn begin(core: &Core, dir: &Path, org: &Name, cluster: String) -> Result<O
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_server_does_not_outlive_its_writer() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let config = Config {
-            data_dir: dir.path().to_owned(),
+    fn config(dir: &std::path::Path) -> Config {
+        Config {
+            data_dir: dir.to_owned(),
             listen: ([127, 0, 0, 1], 0).into(),
             org: "main".parse().expect("a name"),
             backups: None,
             providers: None,
             route_ports: PortRange::default(),
+            server_names: Vec::new(),
             ranges: Default::default(),
             webhooks: webhooks::Settings::default(),
             egress: Policy::default(),
@@ -587,8 +602,24 @@ mod tests {
             acme: Acme::default(),
             master_key: None,
             console: None,
-        };
-        let mut server = Server::start(config).await.expect("it starts");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_host_to_which_providers_send_browsers_is_reserved() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let providers =
+            providers::Settings { url: "https://console.example:7070".into(), providers: Vec::new() };
+        let config = Config { providers: Some(providers), ..config(dir.path()) };
+        let server = Server::start(config).await.expect("it starts");
+        let names = server.core.heartbeats().with_leases(|all| all.server_names.clone());
+        assert!(names.iter().any(|name| name.as_str() == "console.example"), "{names:?}");
+    }
+
+    #[tokio::test]
+    async fn a_server_does_not_outlive_its_writer() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut server = Server::start(config(dir.path())).await.expect("it starts");
         let failing = Task::spawn("the writer", |_| async { panic!("as a writer might") });
         std::mem::replace(&mut server.writer, failing).end().await;
         let address = server.address();

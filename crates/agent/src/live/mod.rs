@@ -188,6 +188,7 @@ impl ControlLink for Arc<Control> {
             cluster: "test".into(),
             servers: Vec::new(),
             reserved: None,
+            server_names: None,
             renew_in: None,
         })
     }

@@ -3,7 +3,10 @@
 //! A port belongs to one environment, and so does a host with its path. Environments of one org may share a host by
 //! paths, and may have hosts below each other's wildcards. Two orgs never share a name.
 
-use super::ports::{Ports, chooses_freely};
+use super::{
+    ports::{Ports, chooses_freely},
+    server_names,
+};
 use crate::{command::Context, deploys::DeployKind, event::Event, rejection::Rejection, state::State};
 use std::collections::BTreeMap;
 use types::{
@@ -27,8 +30,11 @@ pub(crate) fn new_routes(
             continue;
         }
         check_free(state, (org, env), &key)?;
-        // An operator's way back is not barred: edges open no port of Holdfast, and show the route as closed.
+        // An operator's way back is not barred: edges serve no port or name of Holdfast, and show the route as closed.
         let is_checked = kind == DeployKind::Apply || !chooses_freely(state, context.actor);
+        if is_checked {
+            server_names::check(&ports.server_names, state, context.actor, place, &key)?;
+        }
         match (&key, &ports.without_http) {
             (RouteMatch::Tcp { listen }, _) if is_checked => {
                 ports.check(state, context.actor, place, *listen)?

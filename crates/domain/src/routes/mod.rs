@@ -3,4 +3,5 @@
 pub mod coalescing;
 pub(crate) mod decide;
 pub mod ports;
+pub mod server_names;
 pub(crate) mod state;

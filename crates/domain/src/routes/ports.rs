@@ -8,6 +8,7 @@
 //!
 //! Only new routes are checked: an environment keeps the ports that it has.
 
+use super::server_names;
 use crate::{
     certificates,
     event::{Actor, Event, Role},
@@ -16,13 +17,13 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    Name, NodeId, PortRange,
+    HostName, Name, NodeId, PortRange,
     limits::HOLDFAST_PORTS,
     manifest::Manifest,
     plan::{NodeRole, RouteMatch},
 };
 
-/// What a server knows of ports when a command is decided.
+/// What a server knows of ports and edges when a command is decided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ports {
     /// Those that developers choose from.
@@ -33,6 +34,8 @@ pub struct Ports {
     pub in_use: BTreeMap<u16, Name>,
     /// Those of them that the request takes all the same.
     pub confirmed: BTreeSet<u16>,
+    /// The host names of servers.
+    pub server_names: BTreeSet<HostName>,
     /// A node whose edge is too old for HTTP routes: it could not read a plan that has one.
     pub without_http: Option<Name>,
 }
@@ -92,6 +95,7 @@ impl Ports {
             reserved,
             in_use: in_use.collect(),
             confirmed: BTreeSet::new(),
+            server_names: observed.server_names.clone(),
             without_http,
         }
     }
@@ -209,6 +213,9 @@ fn http_error(state: &State, observed: &Observed) -> Option<String> {
 
 /// Why edges do not listen for a route that they have in their plan, if some do not.
 pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<String> {
+    if let Some(why) = server_names::closed(&observed.server_names, &route.matches) {
+        return Some(why);
+    }
     let listen = match route.matches {
         RouteMatch::Tcp { listen } => listen,
         RouteMatch::Tls { .. } => return None,

@@ -80,6 +80,37 @@ fn edge(world: &mut World, own: u16, others: &[u16]) -> NodeId {
 }
 
 #[test]
+fn names_of_servers_are_no_routes() {
+    let mut world = World::new();
+    edge(&mut world, 12_443, &[]);
+    let (operator, developer) = (token(&mut world, Role::Operator), token(&mut world, Role::Developer));
+    let at = |app: &str, mode, host: &str| {
+        let mut manifest = manifest(app, "1", &[("web", 1, 64)], Some(host));
+        manifest.routes[0].mode = Some(mode);
+        manifest
+    };
+    apply(&mut world, developer, at("older", RouteMode::Tls, "one.example"), &[]).expect("not reserved yet");
+    world.observed.server_names =
+        ["one.example", "console.corp.example"].map(|name| name.parse().expect("a name")).into();
+    let older = world.state.routes.values().next().expect("a route");
+    assert!(
+        closed(&world.state, &world.observed, older).expect("closed").contains("name of a Holdfast server")
+    );
+    for (actor, mode, host, expected) in [
+        (operator, RouteMode::Http, "console.corp.example", Err("invalid_manifest")),
+        (developer, RouteMode::Tls, "console.corp.example", Err("invalid_manifest")),
+        (developer, RouteMode::Http, "*.corp.example", Err("forbidden")),
+        (developer, RouteMode::Http, "shop.corp.example", Ok(())),
+        (developer, RouteMode::Http, "*.console.corp.example", Ok(())),
+        (operator, RouteMode::Http, "*.corp.example", Ok(())),
+        (developer, RouteMode::Http, "*.corp.example", Ok(())),
+    ] {
+        let outcome = apply(&mut world, actor, at("shop", mode, host), &[]);
+        assert_eq!(outcome.map(drop).map_err(|rejection| rejection.code()), expected, "{host}");
+    }
+}
+
+#[test]
 fn ports_of_holdfast_are_no_routes() {
     let mut world = World::new();
     let node = edge(&mut world, 12_443, &[15_432]);

@@ -48,6 +48,7 @@ pub struct Control {
     pub leases: Mutex<Vec<Lease>>,
     /// The response to leases.
     pub reserved: Mutex<Option<BTreeSet<u16>>>,
+    pub server_names: Mutex<Option<BTreeSet<types::HostName>>>,
     /// The certificates that it sends if it is asked for them.
     pub certificates: Mutex<Vec<CertifiedKey>>,
     pub up: AtomicBool,
@@ -62,6 +63,7 @@ impl Control {
             plan: watch::Sender::new(None),
             leases: Mutex::default(),
             reserved: Mutex::default(),
+            server_names: Mutex::default(),
             certificates: Mutex::default(),
             up: AtomicBool::new(true),
             streams: AtomicU64::new(0),
@@ -145,6 +147,7 @@ impl ControlLink for ToControl {
                 cluster: "test".into(),
                 servers: Vec::new(),
                 reserved: self.0.reserved.lock().expect("not poisoned").clone(),
+                server_names: self.0.server_names.lock().expect("not poisoned").clone(),
                 renew_in: None,
             })
         }

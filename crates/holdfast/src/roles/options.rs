@@ -15,7 +15,7 @@ use std::{
     str::FromStr,
 };
 use types::{
-    ByteSize, DurationMs, PortRange, limits,
+    ByteSize, DurationMs, HostName, PortRange, limits,
     network::{IpPrefix, Ranges},
 };
 
@@ -36,6 +36,11 @@ pub struct ControlPlaneArgs {
     /// A TOML file with the OpenID providers that users can log in with
     #[arg(long, env = "HOLDFAST_PROVIDERS", value_name = "FILE")]
     pub providers: Option<PathBuf>,
+    /// A host name by which users reach the API and the web console. No route gets it, and the certificate names it; can
+    /// be repeated, and must be the same on every server
+    #[arg(long = "server-name", env = "HOLDFAST_SERVER_NAME", value_name = "HOST", value_delimiter = ',')]
+    #[arg(value_parser = HostName::from_wire)]
+    pub server_names: Vec<HostName>,
     /// The ports that routes with a port of their own can use; must be the same on every server
     #[arg(long, value_name = "FIRST-LAST", default_value_t = limits::ROUTE_PORTS)]
     pub route_ports: PortRange,

@@ -41,6 +41,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
     let config = Config {
         data_dir: data_dir.clone(),
         listen: args.listen,
+        server_names: control.server_names,
         org: DEFAULT_ORG.parse().expect("a valid name"),
         backups: backups(&control.backups, &data_dir).await?,
         providers,

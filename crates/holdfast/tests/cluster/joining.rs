@@ -198,6 +198,36 @@ fn a_join_whose_answer_is_lost_is_unknown_and_the_same_command_finishes_it() {
 }
 
 #[test]
+fn the_name_of_a_follower_is_reserved_until_it_gets_another() {
+    let mut cluster = Cluster::operated();
+    let (image, manifest) = (cluster.dir().join("image"), cluster.dir().join("app.toml"));
+    demo::Programs { programs: &["/bin/true"], ..Default::default() }.build(&image, "1").expect("an image");
+    let text = format!(
+        r#"schema = 1
+        app = "shop"
+        image.ref = "oci:{}:1"
+        processes.web = {{ memory = "32Mi", command = ["true"], ports = [{{ name = "tls", port = 443 }}] }}
+        routes = [{{ host = "two.corp.test", process = "web", port = "tls" }}]"#,
+        image.display()
+    );
+    std::fs::write(&manifest, text).expect("written");
+    let (file, manifest) = (cluster.data(1).join("member.toml"), manifest.display().to_string());
+    let settings = std::fs::read_to_string(&file).expect("settings");
+    for (api, is_reserved) in [("https://Two.corp.test:7070", true), ("https://other.corp.test:7070", false)]
+    {
+        cluster.stop(1);
+        std::fs::write(&file, settings.replace(&cluster.api(1), api)).expect("written");
+        cluster.start(1);
+        wait_for(api, SOON, || {
+            let plan = cluster.cli(0, &["apply", "--plan", "-f", &manifest]);
+            let is_refused = plan.stderr.contains("two.corp.test is the name of a Holdfast server");
+            (if is_reserved { is_refused } else { plan.code == 0 }).then_some(())
+        })
+        .expect("the leader knows the name");
+    }
+}
+
+#[test]
 fn a_member_that_moved_is_found_and_one_that_only_reads_has_no_key_of_the_authority() {
     let mut cluster = Cluster::of(Made { members: 3, spare: 1, flags: &["--failover", "operator"] });
     // Settings of a running member are not changed under it.

@@ -5,7 +5,10 @@
 //! removed when the log says so. A change that was interrupted is continued by the next leader.
 
 use super::{Cluster, RpcRequest};
-use crate::core::{Answer, Core};
+use crate::{
+    core::{Answer, Core},
+    peer::host_of,
+};
 use domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, state::MemberState as Declared,
 };
@@ -15,7 +18,7 @@ use std::{
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
-use types::{Index, NodeId, limits};
+use types::{HostName, Index, NodeId, limits};
 
 /// Maximum time between two passes.
 const TICK: Duration = Duration::from_millis(500);
@@ -62,10 +65,17 @@ pub async fn reconcile_members(log: &ClusterLog, core: &Core, input: &Membership
 }
 
 impl Cluster {
-    /// Adapts the consensus membership while this member leads, until shutdown.
-    pub(crate) async fn keep_members(self, core: Core, shutdown: CancellationToken) {
+    /// Adapts the consensus membership while this member leads, and reserves the names of the members and those that
+    /// are `configured` here, until shutdown.
+    pub(crate) async fn keep_members(
+        self,
+        core: Core,
+        configured: Vec<HostName>,
+        shutdown: CancellationToken,
+    ) {
         let mut reshaped = core.relevant_changes();
         while !shutdown.is_cancelled() {
+            self.reserve_names(&core, &configured);
             let mut worked = false;
             if core.leads() {
                 let input = self.membership_input();
@@ -86,6 +96,16 @@ impl Cluster {
                 () = shutdown.cancelled() => return,
             }
         }
+    }
+
+    /// Keeps routes from the host names of servers. They come from consensus: the log has only each member's first
+    /// addresses.
+    pub(crate) fn reserve_names(&self, core: &Core, configured: &[HostName]) {
+        let mut members = self.log().status().members;
+        members.insert(self.node_id(), self.settings().member());
+        let addresses = members.values().flat_map(|member| [&member.api, &member.peer]);
+        let names = addresses.filter_map(|address| HostName::from_wire(host_of(address)).ok());
+        core.heartbeats().set_server_names(names.chain(configured.iter().cloned()).collect());
     }
 
     fn membership_input(&self) -> MembershipInput {

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-use types::Name;
+use types::{HostName, Name};
 
 /// The file name.
 pub(super) const FILE: &str = "member.toml";
@@ -154,9 +154,9 @@ impl Settings {
         }
     }
 
-    /// The host names and addresses of this member, for its certificate.
-    pub(crate) fn hosts(&self) -> Vec<String> {
-        crate::peer::hosts([&*self.api, &*self.peer])
+    /// The host names and addresses of this member and its other names, for its certificate.
+    pub(crate) fn hosts(&self, others: &[HostName]) -> Vec<String> {
+        crate::peer::hosts([&*self.api, &*self.peer].into_iter().chain(others.iter().map(HostName::as_str)))
     }
 
     /// The member's entry in consensus.

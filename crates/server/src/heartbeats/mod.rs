@@ -24,7 +24,7 @@ use std::{
     sync::Arc,
 };
 use types::{
-    DurationMs, EventId, Generation, InstanceId, NodeId, PortRange, Timestamp,
+    DurationMs, EventId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp,
     history::Held,
     limits,
     plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
@@ -217,6 +217,11 @@ impl Heartbeats {
     pub fn set_ports(&self, listens: BTreeSet<u16>, route_ports: PortRange) {
         let observed = &mut self.known.lock().observed;
         (observed.listens, observed.route_ports) = (listens, route_ports);
+    }
+
+    /// Sets the host names of all servers.
+    pub fn set_server_names(&self, names: BTreeSet<HostName>) {
+        self.known.lock().observed.server_names = names;
     }
 
     /// Sets the length of leases.

@@ -120,17 +120,19 @@ impl Issuer {
 
 /// The hosts of these addresses (`HOST:PORT` or URLs), for a certificate.
 pub fn hosts<'a>(addresses: impl IntoIterator<Item = &'a str>) -> Vec<String> {
-    let host = |address: &'a str| {
-        let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
-        let authority = rest.split(['/', '#', '?']).next().unwrap_or_default();
-        let host = match authority.rsplit_once(':') {
-            Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
-            _ => authority,
-        };
-        host.trim_start_matches('[').trim_end_matches(']').to_owned()
+    let named = addresses.into_iter().map(host_of).filter(|host| !host.is_empty() && host.is_ascii());
+    std::iter::once("localhost").chain(named).map(str::to_owned).collect()
+}
+
+/// The host of `HOST:PORT` or of a URL.
+pub(crate) fn host_of(address: &str) -> &str {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let authority = rest.split(['/', '#', '?']).next().unwrap_or_default();
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
     };
-    let named = |host: &String| !host.is_empty() && host.is_ascii();
-    std::iter::once("localhost".to_owned()).chain(addresses.into_iter().map(host).filter(named)).collect()
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 #[cfg(test)]

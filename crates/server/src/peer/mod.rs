@@ -27,6 +27,7 @@ mod listener;
 mod transport;
 
 pub use admission::ask_to_join;
+pub(crate) use api_certificates::host_of;
 pub use api_certificates::{ApiCertificates, hosts};
 pub use ca::{Authority, CaError, Identity, Tls};
 pub use listener::{AdmissionError, Contact, Contacts, Membership, Refusal, RequestHandler, serve};

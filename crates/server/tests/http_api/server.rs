@@ -17,6 +17,7 @@ async fn start(dir: &Path) -> (Client, CancellationToken, tokio::task::JoinHandl
         backups: None,
         providers: None,
         route_ports: Default::default(),
+        server_names: Vec::new(),
         ranges: Default::default(),
         console: Some(console::router),
         acme: Default::default(),

@@ -349,6 +349,7 @@ async fn a_server_moves_releases_on_by_itself_and_stops_one_that_makes_clients_u
         backups: None,
         providers: None,
         route_ports: Default::default(),
+        server_names: Vec::new(),
         ranges: Default::default(),
         webhooks: Default::default(),
         egress: Default::default(),

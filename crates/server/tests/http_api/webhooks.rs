@@ -128,6 +128,7 @@ impl Sender {
             egress: Policy::new(allow),
             registries: egress::Policy::default().into(),
             route_ports: Default::default(),
+            server_names: Vec::new(),
             ranges: Default::default(),
         };
         let server = unlocked(config).await;

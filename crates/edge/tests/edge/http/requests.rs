@@ -112,6 +112,57 @@ async fn requests_get_the_form_that_http1_servers_expect() {
     assert!(text.contains("OPTIONS * HTTP/1.1"), "{text}");
 }
 
+#[tokio::test]
+async fn apps_neither_get_nor_set_the_cookies_of_the_console() {
+    let setter = app(2, |_| async {
+        let cookies =
+            ["a=1", "__Host-holdfast=x; Secure; Path=/", "holdfast-device=x", "holdfast-theme=dark"];
+        let response =
+            cookies.iter().fold(Response::builder(), |all, cookie| all.header("set-cookie", *cookie));
+        response.body(full("")).expect("a response")
+    });
+    let site =
+        Site::new(vec![route(HOST, &[&mirror(1).await]), route("a.shop.test/set", &[&setter.await])]).await;
+    for mut client in site.clients().await {
+        for (sent, expected) in [
+            (&["a=1;b=2"][..], Some("cookie: a=1;b=2")),
+            (&["__Host-holdfast=x"], None),
+            (
+                &["a=ö; holdfast=x", "__Host-holdfast-login=x; b=holdfast"],
+                Some(r"cookie: a=\xc3\xb6; b=holdfast"),
+            ),
+        ] {
+            let request = Request::get("https://a.shop.test/");
+            let request = sent.iter().fold(request, |request, cookie| request.header("cookie", *cookie));
+            let text = client.ask(request, full("")).await.text;
+            let received: Vec<_> = text.lines().filter(|line| line.starts_with("cookie:")).collect();
+            assert_eq!(received, Vec::from_iter(expected), "{text}");
+        }
+        let headers = client.get("a.shop.test/set").await.headers;
+        assert_eq!(Vec::from_iter(headers.get_all("set-cookie")), ["a=1", "holdfast-theme=dark"]);
+    }
+}
+
+#[tokio::test]
+async fn names_of_servers_reach_no_app() {
+    let app = mirror(1).await;
+    let site = Site::new(["*.shop.test", "one.shop.test/api"].map(|name| route(name, &[&app])).into()).await;
+    let [mut client, _] = site.clients().await;
+    let mut statuses = async || {
+        let mut statuses = Vec::new();
+        for url in ["one.shop.test/api", "Two.shop.test./", "a.shop.test/"] {
+            statuses.push(client.get(url).await.status);
+        }
+        statuses
+    };
+    assert_eq!(statuses().await, [200, 200, 200]);
+    let names = ["one.shop.test", "two.shop.test"].map(|name| name.parse().expect("a name"));
+    *site.control.server_names.lock().expect("not poisoned") = Some(names.into());
+    until("the route is left out", || site.edge.metric("holdfast_edge_plan_left_out") == 1).await;
+    assert_eq!(statuses().await, [421, 421, 200], "the wildcard keeps its other names");
+    assert!(tls_connect(site.edge.tls(), "two.shop.test", Speech::default()).await.is_err());
+}
+
 /// Each case is the plain form of a sentence of the RFC.
 #[tokio::test]
 async fn ambiguous_requests_are_refused_in_both_versions_and_reach_no_app() {

@@ -35,8 +35,17 @@ pub(crate) async fn lease(
     let servers = cluster::reached(&http);
     let is_edge = lease.role == NodeRole::Edge;
     let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
+    let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));
     let renew_in = http.core.heartbeats().renew_in(&state, (node, lease.role), now);
-    let answer = LeaseAnswer { generation, server_time: now, cluster: identity, servers, reserved, renew_in };
+    let answer = LeaseAnswer {
+        generation,
+        server_time: now,
+        cluster: identity,
+        servers,
+        reserved,
+        server_names,
+        renew_in,
+    };
     Ok(Versioned::new(state.head, answer))
 }
 
