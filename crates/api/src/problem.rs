@@ -98,6 +98,8 @@ codes! {
     Unauthenticated = "unauthenticated", 401, 3, "Authentication required";
     /// The token does not allow this.
     Forbidden = "forbidden", 403, 3, "Not allowed";
+    /// A session must log in again before it creates a token, a user or a role.
+    LoginRequired = "login_required", 403, 3, "Log in again";
     /// A provider login timed out, was already completed, or started in another browser.
     LoginExpired = "login_expired", 400, 3, "The login has expired";
     /// The provider refused the login, or its identity claims are invalid.

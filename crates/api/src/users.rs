@@ -51,7 +51,7 @@ pub struct LoginAnswer {
     pub name: Name,
     /// The user's role.
     pub role: TokenRole,
-    /// To be sent with every write, in the header `Holdfast-Csrf`.
+    /// To be sent with every request, in the header `Holdfast-Csrf`: the cookie is not valid without it.
     pub csrf: String,
     /// The idle timeout.
     pub idle: DurationMs,

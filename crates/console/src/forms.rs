@@ -1,15 +1,16 @@
-//! Forms of actions. Each has the request id, made when it is rendered, and the CSRF token of the session.
+//! Forms of actions. Each has its request id, made when it is rendered.
 
 use super::{
     actions::{Action, IF_MATCH},
     components,
-    page_context::PageContext,
+    page_context::{PageContext, query},
 };
 use api::Problem;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use types::limits;
 
 /// A field that a user fills in.
 pub(crate) struct Field {
@@ -172,7 +173,7 @@ impl Forms {
             actions.into_iter().filter(may).filter(|action| self.has_choices(action)).collect();
         // The script replaces the forms of an open page when this changes. Their request ids always do.
         let keys: Vec<_> = actions.iter().map(|action| action.key).collect();
-        let version = digest(&format!("{keys:?} {self:?}"));
+        let version = digest(&format!("{keys:?} {self:?} {}", page.is_reauthenticated));
         html! {
             section .acts #acts data-renewed data-of=(version) aria-labelledby="acts-heading" {
                 h2 #acts-heading { "Actions" }
@@ -223,17 +224,19 @@ impl Forms {
             hidden.extend(fields.iter().map(|field| (shown(field.name), digest(self.initial(field)))));
         }
         let entered = page.entered(action);
+        let needs_login = action.operation.needs_reauthentication && !page.is_reauthenticated;
         html! {
-            details .act open[entered.is_some()] {
+            details .act open[entered.is_some() || page.url.param(OPEN) == action.key] {
                 summary id={ (action.key) "-summary" } { (action.title) }
-                form method="post" action={ "/do/" (action.key) } {
+                @if needs_login { (log_in_again(page, action)) }
+                @if !needs_login || entered.is_some() { form method="post" action={ "/do/" (action.key) } {
                     (hidden_fields(page, &hidden))
                     input type="hidden" name=(PAGE) value=(page.url);
                     @for field in fields { (self.input(action.key, field, entered)) }
                     p .note { (action.note) @if action.is_guarded() { " You will be asked to confirm." } }
                     button { (action.title) }
                     (components::command(&action.command_line(&pattern)))
-                }
+                } }
             }
         }
     }
@@ -277,6 +280,20 @@ impl Forms {
     }
 }
 
+/// The link to a login that leads back to the form of an action. A form that has input stays open in its tab, where
+/// the script gives it the new session.
+fn log_in_again(page: &PageContext, action: &Action) -> Markup {
+    let (to, why) =
+        (format!("{}#{}-summary", page.url.with(OPEN, action.key), action.key), "Log in again to continue.");
+    html! {
+        p {
+            a id={ (action.key) "-login" } href={ "/login?" (query(&[("to", &to), ("why", &why)])) }
+                target=[page.entered(action).map(|_| "_blank")] { "Log in again" }
+            " to do this. It is then allowed for " (components::span(limits::REAUTHENTICATION_LIFE.as_ms())) "."
+        }
+    }
+}
+
 /// The hidden field with the digest of what a field showed at first.
 fn shown(name: &str) -> String {
     format!("shown_{name}")
@@ -290,7 +307,6 @@ fn digest(text: &str) -> String {
 /// The fields that every form sends.
 pub(crate) fn hidden_fields(page: &PageContext, fields: &[(String, String)]) -> Markup {
     html! {
-        input type="hidden" name="csrf" value=(page.csrf);
         @if !fields.iter().any(|(name, _)| name == REQUEST) {
             input type="hidden" name=(REQUEST) value=(page.request_id());
         }
@@ -298,6 +314,8 @@ pub(crate) fn hidden_fields(page: &PageContext, fields: &[(String, String)]) -> 
     }
 }
 
+/// The query parameter with the key of a form that is shown unfolded.
+const OPEN: &str = "open";
 /// The field with the URL of the form's page.
 pub(crate) const PAGE: &str = "from_page";
 /// The field with the request id.

@@ -3,14 +3,14 @@
 use super::{
     actions, assets, components,
     page_context::{ApiResult, PageContext},
-    submit_results,
+    session_path, submit_results,
 };
 use api::{Problem, operation::Declared, routes};
 use axum::{
     http::{HeaderName, HeaderValue, StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The menu: path, title, and the operation that the page reads. Users without access to it do not see the entry.
 pub(crate) static MENU: [(&str, &str, Declared); 16] = [
@@ -64,7 +64,9 @@ pub(crate) fn secured(mut response: Response) -> Response {
     response
 }
 
-fn document(title: &str, body: &Markup) -> Response {
+/// A whole page. With a CSRF token, its links and forms stay in that session.
+fn document(title: &str, csrf: Option<&str>, body: Markup) -> Response {
+    let body = csrf.map(|token| PreEscaped(session_path::links(token, &body.0))).unwrap_or(body);
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -83,11 +85,12 @@ fn document(title: &str, body: &Markup) -> Response {
     secured(Html(page.into_string()).into_response())
 }
 
-/// A page for users who are not logged in.
-pub(crate) fn public_page(title: &str, content: &Markup) -> Response {
+/// A page that needs no login.
+pub(crate) fn public_page(title: &str, csrf: Option<&str>, content: &Markup) -> Response {
     document(
         title,
-        &html! {
+        csrf,
+        html! {
             body {
                 a .skip href="#main" { "Skip to content" }
                 header { p .brand { "Holdfast" } }
@@ -100,7 +103,7 @@ pub(crate) fn public_page(title: &str, content: &Markup) -> Response {
 /// A page that shows only a problem, with its status.
 pub(crate) fn problem_page(problem: &Problem) -> Response {
     let content = html! { h1 { (problem.title) } (components::problem(problem)) };
-    with_status(public_page(&problem.title, &content), problem)
+    with_status(public_page(&problem.title, None, &content), problem)
 }
 
 pub(crate) fn with_status(mut response: Response, problem: &Problem) -> Response {
@@ -113,10 +116,12 @@ impl PageContext {
     /// Renders a page, or the problem that prevents it.
     pub(crate) fn render(&self, title: &str, refresh: Refresh, content: ApiResult<Markup>) -> Response {
         match (content, &self.returned) {
-            (Ok(content), None) => document(title, &self.body(refresh, &content)),
-            (Ok(content), Some(returned)) => {
-                document(title, &self.body(Refresh::Never, &submit_results::refused(returned, &content)))
-            }
+            (Ok(content), None) => document(title, Some(&self.csrf), self.body(refresh, &content)),
+            (Ok(content), Some(returned)) => document(
+                title,
+                Some(&self.csrf),
+                self.body(Refresh::Never, &submit_results::refused(returned, &content)),
+            ),
             (Err(problem), _) => {
                 let content = html! {
                     h1 { (title) }
@@ -125,7 +130,7 @@ impl PageContext {
                         p { a href={ (self.url.path) "?consistency=stale" } { "Show the last data of this server" } }
                     }
                 };
-                with_status(document(title, &self.body(Refresh::Never, &content)), &problem)
+                with_status(document(title, Some(&self.csrf), self.body(Refresh::Never, &content)), &problem)
             }
         }
     }
@@ -186,7 +191,6 @@ impl PageContext {
                     }
                 }
                 form .who method="post" action="/logout" {
-                    input type="hidden" name="csrf" value=(self.csrf);
                     span {
                         (self.user.role)
                         @if let Some(org) = &self.user.org { " in " (org) }

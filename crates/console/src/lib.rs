@@ -11,6 +11,7 @@
 //! - nothing is sent twice. The request id is made when the form is rendered, so a double click or a reload is the
 //!   same request.
 //! - `maud` escapes all text.
+//! - the cookie alone opens no page and is never answered with the CSRF token: see [`session_path`].
 
 mod actions;
 mod assets;
@@ -20,6 +21,7 @@ mod layout;
 mod login;
 mod page_context;
 mod pages;
+mod session_path;
 mod submit;
 mod submit_results;
 
@@ -46,17 +48,17 @@ struct Console {
 pub fn router(http: Http, api: Router) -> Router {
     let console = Console { http: http.clone(), api, pages: Router::new() };
     let pages = pages::router().with_state(console.clone());
-    Router::new()
+    let console = Router::new()
         .route("/login", get(login::show).post(login::submit))
         .route("/login/{provider}", get(login::begin))
         .route("/login/{provider}/callback", get(login::finish))
         .route("/logout", post(login::logout))
         .route("/instances/{id}/log", get(pages::logs::show))
-        .route("/do/{action}", post(submit::submit))
+        .route("/do/{action}", get(submit::reloaded).post(submit::submit))
         .route(pages::events::LIVE, get(pages::events::live))
-        .route("/assets/{name}", get(assets::show))
         .merge(pages::router())
         .layer(DefaultBodyLimit::max(limits::FORM_BODY))
         .layer(middleware::from_fn_with_state(http, audit_forms))
-        .with_state(Console { pages, ..console })
+        .with_state(Console { pages, ..console });
+    session_path::router(console.clone()).merge(console).route("/assets/{name}", get(assets::show))
 }

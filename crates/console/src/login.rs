@@ -1,14 +1,16 @@
 //! Login with a password, a token or a provider, and logout.
 //!
 //! Invariants:
-//! - no cookie and no page contains a token.
+//! - no cookie and no page contains the token that a user has logged in with.
+//! - only the response to a successful login tells a browser the CSRF token of a session.
 //! - only pages of this server log a user in or out, and a login leads to a page of this server.
 
 use super::{
     Console, components, layout,
     page_context::{ApiResult, PageUrl, body_of, parse, query},
+    session_path,
 };
-use api::{Code, Problem, Whoami, routes};
+use api::{Code, LoginAnswer, Problem, Whoami, routes};
 use axum::{
     Form,
     body::Body,
@@ -20,27 +22,38 @@ use axum::{
 };
 use domain::Actor;
 use maud::html;
-use server::browser::{Browser, Callback, FormOutcome, ProviderLogin, SEC_FETCH_SITE, token_of};
+use server::browser::{Browser, Callback, FormOutcome, ProviderLogin, SEC_FETCH_SITE, Secrets, token_of};
 
 /// The headers of a browser that the API needs: those of its session and its origin.
 pub(crate) fn forwarded(browser: &HeaderMap) -> HeaderMap {
-    const NAMES: [HeaderName; 4] = [header::COOKIE, header::HOST, header::ORIGIN, SEC_FETCH_SITE];
+    const NAMES: [HeaderName; 5] =
+        [header::COOKIE, HeaderName::from_static(routes::CSRF), header::HOST, header::ORIGIN, SEC_FETCH_SITE];
     let forwarded = browser.iter().filter(|(name, _)| NAMES.contains(name));
     forwarded.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Redirects to the login page and back afterwards; what is not a page gets a problem.
 pub(crate) fn required(parts: &Parts, why: &str) -> Response {
+    to_login(parts, why, "")
+}
+
+/// The same for a request without a CSRF token, as from a bookmark. If the script of the login page has the token, it
+/// goes back at once.
+pub(crate) fn resume(parts: &Parts) -> Response {
+    to_login(parts, "Log in to see this page.", "&resume")
+}
+
+fn to_login(parts: &Parts, why: &str, flag: &str) -> Response {
     let accept = parts.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     if parts.method != Method::GET || !accept.is_some_and(|accept| accept.contains("text/html")) {
         let problem = Problem::new(Code::Unauthenticated, why).with_hint("log in at /login");
         return FormOutcome::refused(&problem, None).on(layout::problem_page(&problem));
     }
     let page = parts.uri.path_and_query().map_or("/", |page| page.as_str());
-    redirect(&format!("/login?{}", query(&[("to", &page), ("why", &why)])))
+    redirect(&format!("/login?{}{flag}", query(&[("to", &page), ("why", &why)])))
 }
 
-fn redirect(to: &str) -> Response {
+pub(crate) fn redirect(to: &str) -> Response {
     let to = HeaderValue::from_str(to).unwrap_or(HeaderValue::from_static("/"));
     layout::secured((StatusCode::SEE_OTHER, [(header::LOCATION, to)]).into_response())
 }
@@ -48,18 +61,30 @@ fn redirect(to: &str) -> Response {
 /// The page to open after a login, if it is one of this server.
 ///
 /// Browsers remove tabs and line breaks from URLs and read a backslash as a slash: `/<tab>/evil` is another server.
+/// Streams are no pages: no script would hide the CSRF token in their address.
 fn local_page(to: &str) -> &str {
-    let is_local = to.starts_with('/') && !to.starts_with("//");
-    if is_local && !to.contains(|c: char| c == '\\' || c.is_control()) { to } else { "/" }
+    let path = to.split(['?', '#']).next().unwrap_or_default().to_ascii_lowercase().replace("%2e", ".");
+    let segments: Vec<_> = path.split('/').collect();
+    let is_page = match segments[..] {
+        ["", "", _, ..] | ["", "login" | "live", ..] | ["", "instances", _, "log"] => false,
+        ["", _, ..] => !segments.contains(&".") && !segments.contains(&".."),
+        _ => false,
+    };
+    if is_page && !to.contains(|c: char| c == '\\' || c == ' ' || c.is_control()) { to } else { "/" }
 }
 
 /// `GET /login`
-pub(crate) async fn show(State(console): State<Console>, OriginalUri(uri): OriginalUri) -> Response {
+pub(crate) async fn show(
+    State(console): State<Console>,
+    OriginalUri(uri): OriginalUri,
+    headers: HeaderMap,
+) -> Response {
     let url = PageUrl::new(&uri.to_string());
-    form(&console, local_page(&url.param("to")), &url.param("why"), None)
+    form(&console, &headers, local_page(&url.param("to")), &url.param("why"), None)
 }
 
-fn form(console: &Console, to: &str, why: &str, problem: Option<&Problem>) -> Response {
+/// The login page. Its forms keep the CSRF token of the request, so that they replace its session.
+fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Option<&Problem>) -> Response {
     let providers = ProviderLogin::titles(&console.http);
     let content = html! {
         h1 { "Log in" }
@@ -98,7 +123,7 @@ fn form(console: &Console, to: &str, why: &str, problem: Option<&Problem>) -> Re
             button #with-token { "Log in with the token" }
         }
     };
-    let page = layout::public_page("Log in", &content);
+    let page = layout::public_page("Log in", session_path::token(headers), &content);
     match problem {
         Some(problem) => layout::with_status(page, problem),
         None => page,
@@ -127,8 +152,8 @@ pub(crate) async fn submit(
     if checked.is_ok() && login.token.is_empty() {
         // The API writes the audit entry.
         return match with_password(&console, browser, &login).await {
-            Ok(cookies) => with_cookies(redirect(to), cookies),
-            Err(problem) => form(&console, to, "", Some(&problem)),
+            Ok((csrf, cookies)) => with_cookies(redirect(&session_path::path(&csrf, to)), cookies),
+            Err(problem) => form(&console, &headers, to, "", Some(&problem)),
         };
     }
     let session = match checked {
@@ -136,10 +161,12 @@ pub(crate) async fn submit(
         Err(problem) => Err(problem),
     };
     match session {
-        Ok((actor, cookie)) => FormOutcome::executed(actor).on(with_cookies(redirect(to), [cookie])),
+        Ok((actor, Secrets { cookie, csrf })) => {
+            FormOutcome::executed(actor).on(with_cookies(redirect(&session_path::path(&csrf, to)), [cookie]))
+        }
         Err(problem) => {
             let outcome = FormOutcome::refused(&problem, token_of(&console.http, login.token.trim()));
-            outcome.on(form(&console, to, "", Some(&problem)))
+            outcome.on(form(&console, &headers, to, "", Some(&problem)))
         }
     }
 }
@@ -151,23 +178,23 @@ fn with_cookies(mut response: Response, cookies: impl IntoIterator<Item = Header
     response
 }
 
-/// Starts a session with a name and a password. Its cookies.
+/// Starts a session with a name and a password. Its CSRF token and its cookies.
 async fn with_password(
     console: &Console,
     browser: Browser<'_>,
     login: &Login,
-) -> ApiResult<Vec<HeaderValue>> {
+) -> ApiResult<(String, Vec<HeaderValue>)> {
     let body = serde_json::json!({ "name": login.name, "password": login.password }).to_string();
     let request = Request::post(routes::LOGIN.path()).body(Body::from(body));
     let mut request = request.expect("a path of the API");
     *request.headers_mut() = forwarded(browser.headers);
     let response = console.send(request, browser.connection).await;
     let cookies = response.headers().get_all(header::SET_COOKIE).iter().cloned().collect();
-    body_of(response).await.map(|_| cookies)
+    Ok((parse::<LoginAnswer>(&body_of(response).await?)?.csrf, cookies))
 }
 
-/// Starts a session with a token that the API accepts. Its user and its cookie.
-async fn with_token(console: &Console, browser: Browser<'_>, token: &str) -> ApiResult<(Actor, HeaderValue)> {
+/// Starts a session with a token that the API accepts. Its user and its secrets.
+async fn with_token(console: &Console, browser: Browser<'_>, token: &str) -> ApiResult<(Actor, Secrets)> {
     let request = Request::get(routes::WHOAMI.path());
     let request = request.header(header::AUTHORIZATION, format!("Bearer {token}")).body(Body::empty());
     let request = request.map_err(|_| Problem::new(Code::Unauthenticated, "this is not a token"))?;
@@ -193,7 +220,7 @@ pub(crate) async fn begin(
             let headers = [(header::LOCATION, redirect.location), (header::SET_COOKIE, redirect.cookie)];
             layout::secured((StatusCode::SEE_OTHER, headers).into_response())
         }
-        Err(problem) => form(&console, local_page(&to), "", Some(&problem)),
+        Err(problem) => form(&console, &headers, local_page(&to), "", Some(&problem)),
     }
 }
 
@@ -209,8 +236,10 @@ pub(crate) async fn finish(
     let callback = callback.map(|Query(callback)| callback).unwrap_or_default();
     let (opened, cookie) = login.finish(&provider, &callback).await;
     let response = match opened {
-        Ok(opened) => with_cookies(continue_to(&opened.to), opened.cookies),
-        Err(problem) => form(&console, "/", "", Some(&problem)),
+        Ok(opened) => {
+            with_cookies(continue_to(&session_path::path(&opened.csrf, &opened.to)), opened.cookies)
+        }
+        Err(problem) => form(&console, &headers, "/", "", Some(&problem)),
     };
     with_cookies(response, [cookie])
 }
@@ -219,16 +248,11 @@ pub(crate) async fn finish(
 /// cookie, which is `SameSite=Strict`.
 fn continue_to(to: &str) -> Response {
     let content = html! { h1 { "You are logged in" } p { a href=(to) { "Continue" } } };
-    let mut response = layout::public_page("You are logged in", &content);
+    let mut response = layout::public_page("You are logged in", None, &content);
     if let Ok(refresh) = HeaderValue::from_str(&format!("0;url={to}")) {
         response.headers_mut().insert(header::REFRESH, refresh);
     }
     response
-}
-
-#[derive(serde::Deserialize)]
-pub(crate) struct Logout {
-    csrf: String,
 }
 
 /// `POST /logout`
@@ -236,16 +260,15 @@ pub(crate) async fn logout(
     State(console): State<Console>,
     headers: HeaderMap,
     connection: Extensions,
-    Form(form): Form<Logout>,
 ) -> Response {
     let browser = Browser { http: &console.http, headers: &headers, connection: &connection };
-    if let Err(problem) = browser.check_form(&form.csrf) {
+    if let Err(problem) = browser.check_origin() {
         return FormOutcome::refused(&problem, None).on(layout::problem_page(&problem));
     }
     let session = browser.session();
     let response = with_cookies(redirect("/login?why=You%20are%20logged%20out."), [browser.log_out()]);
     match session {
-        Some((_, actor)) => FormOutcome::executed(actor).on(response),
+        Some(session) => FormOutcome::executed(session.owner()).on(response),
         None => response,
     }
 }
@@ -256,7 +279,7 @@ mod tests {
 
     #[test]
     fn a_login_leads_only_to_pages_of_this_server() {
-        for to in ["/nodes?x=1", "/requests?id=%2F", "/"] {
+        for to in ["/nodes?x=1", "/requests?id=%2F", "/", "/apps/log", "/instances/1#log"] {
             assert_eq!(local_page(to), to);
         }
         for to in [
@@ -264,6 +287,10 @@ mod tests {
             "nodes",
             "http://evil.example",
             "//evil.example",
+            "/login/corp",
+            "/live?after=1",
+            "/instances/1/log?tail=1",
+            "/apps/%2E./live",
             "/\\evil.example",
             "/nodes\\..",
             "/\t/evil.example",

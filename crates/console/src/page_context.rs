@@ -6,6 +6,7 @@ use super::{
     forms::{FormData, Returned},
     layout, login,
     pages::events,
+    session_path,
 };
 use api::{
     Code, Page, Problem, Whoami,
@@ -41,8 +42,12 @@ pub(crate) struct PageContext {
     /// Headers of every call to the API: the session's cookie and its CSRF token.
     headers: HeaderMap,
     connection: Extensions,
-    /// What every form of this session must send back.
+    /// The CSRF token, which every request of this session must have.
     pub(crate) csrf: String,
+    /// The user, as the audit log names it.
+    pub(crate) actor: Actor,
+    /// Whether the user has just logged in again, and may create tokens, users and roles.
+    pub(crate) is_reauthenticated: bool,
     pub(crate) user: Whoami,
     pub(crate) now: Timestamp,
     pub(crate) url: PageUrl,
@@ -211,12 +216,6 @@ impl PageContext {
         returned.map(|returned| &returned.form)
     }
 
-    /// The user, as the audit log names it.
-    pub(crate) fn actor(&self) -> Option<Actor> {
-        let (http, headers, connection) = (&self.console.http, &self.headers, &self.connection);
-        Browser { http, headers, connection }.session().map(|(_, actor)| actor)
-    }
-
     pub(crate) fn org(&self) -> &str {
         self.user.org.as_ref().map_or("main", Name::as_str)
     }
@@ -250,11 +249,12 @@ impl FromRequestParts<Console> for PageContext {
             headers.insert(UNATTENDED, HeaderValue::from_static("true"));
         }
         let browser = Browser { http, headers: &headers, connection: &parts.extensions };
-        let Some((csrf, actor)) = browser.session() else {
+        let Some(csrf) = session_path::token(&parts.headers) else { return Err(login::resume(parts)) };
+        let Some(session) = browser.session() else {
             let ended = if browser.has_session_cookie() { "Your session has ended. " } else { "" };
             return Err(login::required(parts, &format!("{ended}Log in to see this page.")));
         };
-        headers.insert(routes::CSRF, HeaderValue::from_str(&csrf).expect("hexadecimal digits"));
+        let actor = session.owner();
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = http::Uri::from_static(routes::WHOAMI.path());
         request.headers_mut().clone_from(&headers);
@@ -272,7 +272,9 @@ impl FromRequestParts<Console> for PageContext {
             console: console.clone(),
             headers,
             connection: connection_of(&parts.extensions),
-            csrf,
+            csrf: csrf.to_owned(),
+            actor,
+            is_reauthenticated: session.is_reauthenticated,
             user,
             now: http.core().now(),
             url,

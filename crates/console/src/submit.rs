@@ -4,7 +4,9 @@ use super::{
     actions::{self, Action, IF_MATCH},
     forms::{self, FormData, KIND_UNKNOWN, Returned},
     layout::{self, Refresh},
+    login,
     page_context::{ApiResult, PageContext, body_of, encoded, parse},
+    session_path,
     submit_results::{self, CONFIRM, EXPLAINED, TYPED},
 };
 use api::{Code, ConfirmedBy, Outcome, Problem, routes};
@@ -32,7 +34,7 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
     };
     let (headers, connection) = (&parts.headers, &parts.extensions);
     let browser = Browser { http: &page.console.http, headers, connection };
-    if let Err(problem) = browser.check_form(form.get("csrf")) {
+    if let Err(problem) = browser.check_origin() {
         let outcome = FormOutcome::refused(&problem, None);
         return outcome.on(page.render(action.title, Refresh::Never, Err(problem)));
     }
@@ -40,13 +42,18 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
     let mut checked = keep_kind(&page, action, &mut form).await;
     checked = checked.and_then(|()| check(action, &form, is_explanation));
     if let Err(problem) = checked {
-        let outcome = FormOutcome::refused(&problem, page.actor());
+        let outcome = FormOutcome::refused(&problem, Some(page.actor));
         return outcome.on(refuse(&page, action, &form, &problem, false).await);
     }
     match call(&page, action, &form, is_explanation).await {
         Ok(content) => page.render(action.title, Refresh::Never, Ok(content)),
         Err(problem) => refuse(&page, action, &form, &problem, !is_explanation).await,
     }
+}
+
+/// `GET /do/{action}`: a reload of a result leads to the action's page in the menu.
+pub(crate) async fn reloaded(page: PageContext, Path(key): Path<String>) -> Response {
+    login::redirect(&session_path::path(&page.csrf, actions::find(&key).map_or("/", Action::menu_path)))
 }
 
 /// The response to a form that did not arrive whole.
@@ -57,7 +64,7 @@ fn incomplete(page: &PageContext, action: &Action, problem: Problem) -> Response
         _ => "reload the page and send the form again",
     };
     let problem = problem.with_hint(hint);
-    let outcome = FormOutcome::refused(&problem, page.actor());
+    let outcome = FormOutcome::refused(&problem, Some(page.actor));
     outcome.on(page.render(action.title, Refresh::Never, Err(problem.into())))
 }
 

@@ -81,7 +81,7 @@ fn effects(explained: &Explained) -> Markup {
 
 /// The fields that are sent again: all but those that each response renews.
 fn kept(form: &FormData) -> Vec<(String, String)> {
-    let renewed = ["csrf", CONFIRM, ACKNOWLEDGE, EXPLAINED, TYPED];
+    let renewed = [CONFIRM, ACKNOWLEDGE, EXPLAINED, TYPED];
     form.0.iter().filter(|(name, _)| !renewed.contains(&name.as_str())).cloned().collect()
 }
 
@@ -230,7 +230,6 @@ mod tests {
 
     fn sent() -> FormData {
         form(&[
-            ("csrf", "c"),
             ("request_id", "r"),
             ("confirm", "t"),
             ("acknowledge", "a"),

@@ -3,7 +3,7 @@
 
 pub use crate::{
     http::sessions::{
-        SEC_FETCH_SITE, UNATTENDED,
+        ActiveSession, SEC_FETCH_SITE, Secrets, UNATTENDED,
         oidc::{Callback, LoggedIn, ProviderLogin, Redirect},
     },
     http::{
@@ -47,10 +47,9 @@ pub struct Browser<'a> {
 }
 
 impl Browser<'_> {
-    /// The CSRF token of its session and the user.
-    pub fn session(&self) -> Option<(String, Actor)> {
-        let found = sessions::find(self.http, self.headers, self.connection)?;
-        Some((found.csrf.clone(), found.owner()))
+    /// Its session, if the headers have both its cookie and its CSRF token.
+    pub fn session(&self) -> Option<ActiveSession> {
+        sessions::find(self.http, self.headers, self.connection)
     }
 
     /// Whether it sent a session cookie, also of a session that has ended.
@@ -63,18 +62,8 @@ impl Browser<'_> {
         sessions::check_origin(self.headers).map_err(|refused| refused.problem)
     }
 
-    /// Refuses a form from another server's page or, if the user is logged in, with a wrong CSRF token.
-    pub fn check_form(&self, csrf: &str) -> Result<()> {
-        match sessions::find(self.http, self.headers, self.connection) {
-            Some(found) => {
-                sessions::check_write(&found, self.headers, Some(csrf)).map_err(|refused| refused.problem)
-            }
-            None => self.check_origin(),
-        }
-    }
-
-    /// Starts a session with a token, in place of the one that the browser had. Its cookie.
-    pub fn log_in(&self, token: TokenId) -> Result<HeaderValue> {
+    /// Starts a session with a token, in place of the one that the browser had.
+    pub fn log_in(&self, token: TokenId) -> Result<Secrets> {
         sessions::begin_with_token(self.http, token, self.headers, self.connection)
             .map_err(|refused| refused.problem)
     }

@@ -46,6 +46,8 @@ mod roles;
 mod secrets;
 #[path = "http_api/server.rs"]
 mod server;
+#[path = "http_api/sessions.rs"]
+mod sessions;
 #[path = "http_api/staged.rs"]
 mod staged;
 #[path = "http_api/tls.rs"]

@@ -510,6 +510,8 @@ pub const DEVICE_KEY_WAIT: DurationMs = DurationMs::from_secs(2);
 pub const SESSION_IDLE: DurationMs = DurationMs::from_secs(30 * 60);
 /// A session expires at this age.
 pub const SESSION_LIFE: DurationMs = DurationMs::from_secs(12 * 3600);
+/// How long a session may create tokens, users and roles after its user has logged in again.
+pub const REAUTHENTICATION_LIFE: DurationMs = DurationMs::from_secs(5 * 60);
 /// Sessions of one person, or with one token, on one server; one more ends the one that was idle for longest.
 pub const SESSIONS_OF_ONE: usize = 20;
 /// Sessions on one server; past it the one that was idle for longest ends.

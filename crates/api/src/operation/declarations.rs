@@ -44,7 +44,7 @@ pub const LAST_EVENT_ID: &str = "last-event-id";
 pub const CONFIRM: &str = "holdfast-confirm";
 /// The header that says who confirms a guarded act: `person`, or `script` by default.
 pub const CONFIRMED_BY: &str = "holdfast-confirmed-by";
-/// The header with the CSRF token of a session.
+/// The header with the CSRF token of a session, without which its cookie is not valid.
 pub const CSRF: &str = "holdfast-csrf";
 /// The header with the time and the signature of a webhook message: `t=…,v1=…`.
 pub const HOLDFAST_SIGNATURE: &str = "holdfast-signature";
@@ -182,11 +182,11 @@ operations! {
     /// List tokens
     TOKENS: List<TokenRow> = list("/v1/tokens", ReadAccess);
     /// Create a token; its secret is returned only once
-    TOKEN_CREATE: Write<TokenRequest> = write("/v1/tokens", Govern);
+    TOKEN_CREATE: Write<TokenRequest> = write("/v1/tokens", Govern).reauthenticated();
     /// Revoke a token
     TOKEN_REVOKE: Order = order("/v1/tokens/{id}", Govern).method("DELETE");
     /// Create a join token for one node
-    JOIN_TOKENS: Write<JoinTokenRequest> = write("/v1/join-tokens", Operate);
+    JOIN_TOKENS: Write<JoinTokenRequest> = write("/v1/join-tokens", Operate).reauthenticated();
     /// Enrol a node
     ENROL: Operation<EnrolRequest, Enrolled> = post("/v1/enrol", Open).with_verdict();
     /// Get the state of the calling node
@@ -257,7 +257,7 @@ operations! {
     CLUSTER: One<ClusterStatus> = get("/v1/cluster", May(Read)).by_asked();
     /// Create a join token for one cluster member
     CLUSTER_JOIN_TOKENS: Operation<MemberJoinRequest, MemberJoinSecret> =
-        post("/v1/cluster/join-tokens", May(Enlarge)).with_verdict();
+        post("/v1/cluster/join-tokens", May(Enlarge)).with_verdict().reauthenticated();
     /// Promote a member after the leader is lost
     CLUSTER_PROMOTE: Act<ClusterActRequest> = guarded("/v1/cluster/promote").without_verdict().by_asked();
     /// Transfer leadership to another member
@@ -290,7 +290,7 @@ operations! {
     /// List the caller's tokens
     OWN_TOKENS: List<TokenRow> = list("/v1/whoami/tokens", Own);
     /// Create a personal token, with at most the caller's role
-    OWN_TOKEN_CREATE: Write<OwnTokenRequest> = write("/v1/whoami/tokens", Own);
+    OWN_TOKEN_CREATE: Write<OwnTokenRequest> = write("/v1/whoami/tokens", Own).reauthenticated();
     /// Revoke a personal token
     OWN_TOKEN_REVOKE: Order = order("/v1/whoami/tokens/{id}", Own).method("DELETE");
     /// Log in and get a session cookie
@@ -300,13 +300,13 @@ operations! {
     /// List the users of the org
     MEMBERS: List<PersonRow> = list("/v1/members", ReadAccess);
     /// Add a user
-    MEMBER_ADD: Write<PersonRequest> = write("/v1/members", Govern);
+    MEMBER_ADD: Write<PersonRequest> = write("/v1/members", Govern).reauthenticated();
     /// Change a user's role or password
-    MEMBER_SET: Write<PersonChange> = write("/v1/members/{name}", Govern);
+    MEMBER_SET: Write<PersonChange> = write("/v1/members/{name}", Govern).reauthenticated();
     /// Remove a user
     MEMBER_REMOVE: Order = order("/v1/members/{name}", Govern).method("DELETE");
     /// Link a user to an OpenID identity
-    MEMBER_LINK: Write<PersonIdentity> = write("/v1/members/{name}/identity", Govern);
+    MEMBER_LINK: Write<PersonIdentity> = write("/v1/members/{name}/identity", Govern).reauthenticated();
     /// Unlink a user's OpenID identity
     MEMBER_UNLINK: Order = order("/v1/members/{name}/identity", Govern).method("DELETE");
     /// List configuration namespaces

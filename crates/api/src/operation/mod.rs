@@ -33,6 +33,8 @@ pub struct Declared {
     pub summary: &'static str,
     /// Who may use it.
     pub access: Access,
+    /// Whether a session must have logged in again shortly before, because it creates a token, a user or a role.
+    pub needs_reauthentication: bool,
     /// Which server of a cluster answers.
     pub served_by: ServedBy,
     /// Names of its query parameters.
@@ -311,6 +313,7 @@ impl<I, O> Operation<I, O> {
             path,
             summary: "",
             access,
+            needs_reauthentication: false,
             served_by,
             query: &[],
             body: None,
@@ -351,6 +354,11 @@ impl<I, O> Operation<I, O> {
 
     pub(crate) const fn to(mut self, access: Access) -> Self {
         self.declared.access = access;
+        self
+    }
+
+    pub(crate) const fn reauthenticated(mut self) -> Self {
+        self.declared.needs_reauthentication = true;
         self
     }
 

@@ -1,5 +1,5 @@
-// Keeps an open page current: updates ages, loads the page again on events, and reports an unreachable server. Only
-// reads are repeated, never forms.
+// Keeps the session's CSRF token out of sight, and an open page current: updates ages, loads the page again on events,
+// and reports an unreachable server. Only reads are repeated, never forms.
 (() => {
   "use strict";
   const { body } = document;
@@ -9,6 +9,69 @@
   const AGAIN = 2000;
   const APART = 1000; // Between two loads of the page.
   const LINES = 5000;
+  const LOGIN = 600000; // The longest time that a login takes at a provider.
+
+  // The token is a prefix of every path (session_path.rs). It moves to localStorage, which no other port can read.
+  const PREFIX = /^\/s\/[0-9a-f]{32}(?=\/)/;
+  const own = location.pathname.match(PREFIX)?.[0] ?? "";
+  const plain = (path) => path.replace(PREFIX, "");
+  const here = plain(location.pathname) + location.search;
+  const visitor = (page) => page.querySelector(".who .id")?.textContent;
+  const storage = (() => {
+    try {
+      return localStorage;
+    } catch {
+      return null; // Blocked by the user: the token stays in the address bar.
+    }
+  })();
+  const inSession = (path) => (storage?.getItem("prefix") ?? own) + plain(path);
+  const leave = (url) => {
+    body.hidden = true;
+    location.replace(url);
+  };
+  const hideToken = (page) => {
+    if (!storage || !own) return;
+    for (const a of page.querySelectorAll('a[href^="/s/"]')) a.setAttribute("href", plain(a.getAttribute("href")));
+  };
+
+  // An app on another port can set the cookie of its own session and link to it. So only the page that follows a login
+  // in this tab changes the session.
+  const loginTarget = document.querySelector('form[action$="/login"] [name=to]');
+  const startLogin = () => storage && sessionStorage.setItem("login", Date.now());
+  if (storage && own && !loginTarget && Date.now() - Number(sessionStorage.getItem("login")) < LOGIN) {
+    storage.setItem("prefix", own);
+    storage.removeItem("user");
+  }
+  if (storage && (own || loginTarget)) sessionStorage.removeItem("login");
+  if (storage && visitor(document)) {
+    const query = new URLSearchParams({ to: here, why: "Log in on this page to continue." });
+    if (storage.getItem("prefix") !== own) return leave(`/login?${query}&resume`);
+    storage.setItem("user", visitor(document));
+  }
+  if (loginTarget && !own && storage?.getItem("prefix") && new URLSearchParams(location.search).has("resume")) {
+    return leave(inSession(loginTarget.value) + location.hash);
+  }
+  if (storage && own) history.replaceState(null, "", location.origin + here + location.hash);
+  hideToken(document);
+
+  addEventListener("click", (event) => {
+    const a = event.target.closest('a[href^="/"]');
+    if (!a || PREFIX.test(a.pathname)) return;
+    if (a.closest("#providers")) startLogin();
+    // A new tab finds the token by itself.
+    if (a.target || event.ctrlKey || event.metaKey || event.shiftKey) return;
+    const path = a.getAttribute("href");
+    a.setAttribute("href", inSession(path));
+    setTimeout(() => a.setAttribute("href", path));
+  });
+
+  addEventListener("submit", ({ target: form }) => {
+    if (loginTarget) startLogin();
+    // Open forms stay usable after a new login of the same user.
+    if (loginTarget || storage?.getItem("user") === visitor(document)) {
+      form.setAttribute("action", inSession(form.getAttribute("action")));
+    }
+  });
 
   // Offset of the server's clock.
   let ahead = Number(body.dataset.now || Date.now()) - Date.now();
@@ -48,7 +111,7 @@
       state.textContent = why;
     };
     const run = () => {
-      const [stream, text] = [new EventSource(log.dataset.follow), new TextDecoder()];
+      const [stream, text] = [new EventSource(inSession(log.dataset.follow)), new TextDecoder()];
       let opened = false;
       stop = (why) => {
         stream.close();
@@ -90,7 +153,7 @@
     lost.textContent = why;
     if (link) {
       const a = document.createElement("a");
-      a.href = `/login?to=${encodeURIComponent(location.pathname + location.search)}`;
+      a.href = `/login?to=${encodeURIComponent(here)}`;
       a.textContent = "Log in again";
       // Keeps input of open forms.
       a.onclick = () => (a.target = document.querySelector(".act[open]") ? "_blank" : "");
@@ -136,19 +199,14 @@
         (again.find((one) => (one.getAttribute("href") || one.id) === sign) || old.querySelector("[tabindex]") || document.getElementById("main")).focus({ preventScroll: true });
       }
     }
-    // Open forms stay usable after a new login.
-    const { value } = next.querySelector("[name=csrf]");
-    for (const field of document.querySelectorAll("[name=csrf]")) field.value = value;
     body.dataset.live = next.body.dataset.live || body.dataset.live;
     body.dataset.now = next.body.dataset.now;
     ahead = Number(next.body.dataset.now) - Date.now();
     ages();
   };
 
-  const visitor = (page) => page.querySelector(".who .id").textContent;
-
   const read = async () => {
-    const answer = await fetch(location.href, {
+    const answer = await fetch(inSession(here), {
       // Automatic reads do not keep the session alive.
       headers: { accept: "text/html", "holdfast-unattended": "true" },
       cache: "no-store",
@@ -160,6 +218,7 @@
     if (!answer.ok) throw new Error(`answers ${answer.status}`);
     const next = new DOMParser().parseFromString(text, "text/html");
     if (visitor(next) !== visitor(document)) return over();
+    hideToken(next);
     renew(next);
     found();
   };
@@ -191,7 +250,7 @@
   };
 
   const open = () => {
-    stream = new EventSource(body.dataset.live);
+    stream = new EventSource(inSession(body.dataset.live));
     stream.onopen = () => (heard = Date.now());
     stream.onmessage = () => {
       heard = Date.now();
@@ -225,12 +284,14 @@
   setInterval(look, AGAIN);
 
   // The user may have logged in again in another tab.
-  document.addEventListener("visibilitychange", () => {
+  const retry = () => {
     if (document.hidden) return;
     ended = false;
     drop();
     look();
-  });
+  };
+  document.addEventListener("visibilitychange", retry);
+  addEventListener("storage", retry);
 
   // Without a stream, check server and session first: otherwise the input could be lost.
   addEventListener("submit", async (event) => {

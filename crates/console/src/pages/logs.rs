@@ -10,8 +10,8 @@ use api::{Code, InstanceRow, Problem, routes};
 use axum::{
     body::Body,
     extract::Path,
-    http::{HeaderMap, Request},
-    response::Response,
+    http::{HeaderMap, Request, header},
+    response::{IntoResponse, Response},
 };
 use maud::{Markup, html};
 use server::browser::wants_events;
@@ -71,10 +71,11 @@ fn render(instance: &InstanceRow, log: &ApiResult<String>, now: Timestamp) -> Ma
         h2 #log-heading { "Log" }
         @match log {
             Ok(lines) => {
-                p {
+                form action=(text) {
                     "Last " (TAIL) " lines, loaded " (time(now, now)) ". "
-                    a href={ (text) "?tail=10000" } { "More, as text" } " "
-                    a href={ (text) "?tail=20&follow=true" } { "Follow, as text" }
+                    input type="hidden" name="tail" value="10000";
+                    button { "Download more" } " "
+                    noscript { a href={ (text) "?tail=20&follow=true" } { "Follow, as text" } }
                 }
                 p #follow {}
                 pre #log tabindex="0" role="region" aria-labelledby="log-heading"
@@ -86,7 +87,7 @@ fn render(instance: &InstanceRow, log: &ApiResult<String>, now: Timestamp) -> Ma
     }
 }
 
-/// `GET /instances/{id}/log`: the last lines as text, or a stream.
+/// `GET /instances/{id}/log`: the last lines as a file, or a stream.
 pub(crate) async fn show(page: PageContext, Path(id): Path<String>, headers: HeaderMap) -> Response {
     let tail = page.url.param("tail").parse::<u32>().unwrap_or_default();
     let follow = page.url.param("follow") == "true";
@@ -96,7 +97,11 @@ pub(crate) async fn show(page: PageContext, Path(id): Path<String>, headers: Hea
         request = request.header("accept", "text/event-stream");
     }
     let problem = match page.send(request.body(Body::empty())).await {
-        Ok(log) if log.status().is_success() => return layout::secured(log),
+        Ok(log) if log.status().is_success() => {
+            // A page of text would show the CSRF token in the address bar.
+            let file = [(header::CONTENT_DISPOSITION, format!("attachment; filename={id}.log"))];
+            return layout::secured(((!follow).then_some(file), log).into_response());
+        }
         Ok(refused) => body_of(refused).await.err(),
         Err(problem) => Some(problem),
     };

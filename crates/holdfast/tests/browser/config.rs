@@ -141,7 +141,7 @@ fn drafts(ann: &Browser, url: &str) {
     ann.reads("Submit for review: executed");
     ann.click("main a[href^=\"/changes/\"]");
     ann.reads("authors cannot approve their own changes");
-    assert!(!ann.has("form[action=\"/do/approve-change\"]"), "it is her own");
+    assert!(!ann.has("form[action$=\"/do/approve-change\"]"), "it is her own");
     accessible(ann, "a change of one's own");
 }
 
@@ -179,12 +179,13 @@ fn publishes(ann: &Browser) {
 
 /// Without scripts, and without a form: a viewer.
 fn reads(reader: &Browser, url: &str) {
+    let prefix = reader.script("return localStorage.prefix");
     reader.without_script(true);
-    reader.go(&format!("{url}/config/shop%2Fprod/values/motd"));
+    reader.go(&format!("{url}{}/config/shop%2Fprod/values/motd", prefix.as_str().expect("a session")));
     for said in ["Open from nine to six.", "- Open from nine to five.", "+ Open from nine to six.", "ann"] {
         reader.reads(said);
     }
-    assert!(!reader.has("form[action^=\"/do/\"]"), "a viewer changes nothing");
+    assert!(!reader.has("form[action*=\"/do/\"]"), "a viewer changes nothing");
     reader.without_script(false);
     reader.go(&format!("{url}/config/shop%2Fprod/values/db%2Fpool"));
     reader.reads("hidden by a nearer one");
@@ -209,7 +210,7 @@ fn a_release_goes_out_in_stages_and_is_taken_back_from_its_page() {
     ann.reads("1 of 3");
     for (client, release, trouble) in [("web-1", 2, "null"), ("web-2", 1, "\"orders fail\"")] {
         let said = ann.script_async(&format!(
-            "const done = arguments[0]; const csrf = document.querySelector('[name=csrf]').value;
+            "const done = arguments[0]; const csrf = localStorage.prefix.slice(3);
              const body = {{ client: '{client}', event: 1, release: {release}, trouble: {trouble} }};
              fetch('/v1/orgs/main/config/shop/clients', {{ method: 'POST', body: JSON.stringify(body),
                  headers: {{ 'content-type': 'application/json', 'holdfast-csrf': csrf }} }})

@@ -185,7 +185,7 @@ fn closed(scene: &Scene, env: &str, closes: Closes) {
         scene.platform.stop_server_at("act.judged").expect("told");
         // Deferred: the driver waits for requests that a script starts directly, and this one gets no response now.
         browser.script(
-            "const form = document.querySelector('form[action=\"/do/delete-env\"]'); \
+            "const form = document.querySelector('form[action$=\"/do/delete-env\"]'); \
              setTimeout(() => form.requestSubmit(), 200)",
         );
         scene.platform.server_stopped().expect("the form has left");

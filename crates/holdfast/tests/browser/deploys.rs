@@ -85,6 +85,8 @@ fn logs(browser: &Browser, environment: &str) {
     browser.reads("New lines are added below.");
     browser.click("#follow button");
     browser.reads("Stopped.");
+    let (file, page) = (browser.download("form[action$=\"/log\"] button"), browser.url());
+    assert!(page.ends_with(&format!("/instances/{}", file.trim_end_matches(".log"))), "{file} at {page}");
 }
 
 fn rolled_back(browser: &Browser, environment: &str) {

@@ -252,6 +252,19 @@ impl Browser {
         self.must("POST", "/goog/cdp/execute", &json!({ "cmd": command, "params": params }));
     }
 
+    /// Clicks what downloads a file. Its name.
+    pub fn download(&self, css: &str) -> String {
+        let dir = tempfile::tempdir().expect("a directory");
+        self.devtools(
+            "Browser.setDownloadBehavior",
+            &json!({ "behavior": "allow", "downloadPath": dir.path() }),
+        );
+        self.click(css);
+        let name = || std::fs::read_dir(dir.path()).ok()?.next()?.ok()?.file_name().into_string().ok();
+        let is_whole = |name: &String| !name.starts_with('.') && !name.ends_with(".crdownload");
+        wait_for("a download", SOON, || name().filter(is_whole)).expect("a file")
+    }
+
     /// From now on pages run no script, or do again.
     pub fn without_script(&self, without: bool) {
         self.devtools("Emulation.setScriptExecutionDisabled", &json!({ "value": without }));
@@ -303,7 +316,15 @@ impl Browser {
 
     /// Opens an act that is folded away.
     pub fn unfold(&self, act: &str) {
-        self.click(&format!("details:has(form[action=\"/do/{act}\"]) > summary"));
+        self.click(&format!("#{act}-summary"));
+    }
+
+    /// Opens an act that asks for the login again, and gives this token.
+    pub fn unfold_with(&self, act: &str, token: &str) {
+        self.unfold(act);
+        self.click(&format!("#{act}-login"));
+        self.type_in("#token", token);
+        self.click("#with-token");
     }
 
     /// Ends the browser and its driver by SIGKILL, with whatever was on its way.
@@ -322,7 +343,7 @@ impl Browser {
 
     /// Sends the form of an act.
     pub fn send(&self, act: &str) {
-        self.click(&format!("form[action=\"/do/{act}\"] button"));
+        self.click(&format!("form[action$=\"/do/{act}\"] button"));
     }
 }
 

@@ -19,6 +19,7 @@ mod deploys;
 mod promotion;
 mod provider;
 mod reading;
+mod same_host;
 mod steps;
 mod tls;
 

@@ -100,6 +100,12 @@ fn a_member_logs_in_by_way_of_a_real_provider_once_it_is_linked() {
     browser.go(&format!("{url}/members"));
     browser.reads("Your tokens");
     browser.unfold("own-token");
+    browser.click("#own-token-login");
+    browser.click("#providers a");
+    // It asks again, although it knows the browser.
+    browser.type_in("input[name=login]", "ann-248289");
+    browser.type_in("input[name=password]", "anything");
+    browser.click("button[type=submit]");
     browser.type_in("#own-token-name", "laptop");
     browser.choose("#own-token-role", "developer");
     browser.send("own-token");

@@ -111,11 +111,11 @@ fn a_person_logs_in_and_reads_every_page() {
         }
     }
     only_keys(&browser, &url);
-    without_script(&browser, &url);
     browser.click("form.who button");
     browser.reads("You are logged out.");
     browser.go(&format!("{url}/events"));
     browser.reads("Log in to see this page.");
+    without_script(&browser, &url, &owner(&scene.platform));
 }
 
 /// The first stop of the tabulator jumps over the menu; what has the focus can be seen.
@@ -133,24 +133,26 @@ fn only_keys(browser: &Browser, url: &str) {
 }
 
 /// Everything is there without a script: rows, ages, forms.
-fn without_script(browser: &Browser, url: &str) {
+fn without_script(browser: &Browser, url: &str, token: &str) {
     browser.without_script(true);
+    browser.log_in(url, token);
     for (path, text) in [
         ("/", "Latest events"),
         ("/events", "cluster.created"),
         ("/tokens", "Create a token"),
         ("/views", "Fingerprint"),
     ] {
-        browser.go(&format!("{url}{path}"));
+        browser.click(&format!("nav a[href$=\"{path}\"]"));
         browser.reads(text);
         browser.reads("Reload");
     }
-    browser.go(&format!("{url}/tokens"));
-    browser.unfold("token");
+    browser.click("nav a[href$=\"/tokens\"]");
+    browser.unfold_with("token", token);
     browser.type_in("#token-name", "from-a-form");
     browser.send("token");
     browser.reads("The secret, shown only once:");
-    browser.without_script(false);
+    browser.click(".asof a");
+    browser.reads("from-a-form");
 }
 
 #[test]
@@ -266,7 +268,7 @@ fn a_session_ends_with_its_token_and_a_viewer_can_do_nothing() {
     accessible(&browser, "a page that a viewer may not see");
     browser.go(&format!("{url}/views"));
     browser.reads("read access only");
-    assert!(!browser.has("form[action^=\"/do/\"]"));
+    assert!(!browser.has("form[action*=\"/do/\"]"));
     // A page is open while its token is revoked.
     // The browser starts first, which may take longer than the token lives.
     let other = Browser::start(&At::here());
@@ -302,7 +304,7 @@ fn attempts_are_read_and_chosen_and_members_are_made_and_log_in() {
     browser.reads("holdfast audit --limit 30 --type executed");
     assert!(!browser.seen().contains("invalid_request"), "{}", browser.seen());
     browser.go(&format!("{url}/members"));
-    browser.unfold("add-member");
+    browser.unfold_with("add-member", &owner(&scene.platform));
     browser.type_in("#add-member-name", "ann");
     browser.choose("#add-member-role", "auditor");
     browser.type_in("#add-member-password", "correct horse battery");
@@ -316,7 +318,7 @@ fn attempts_are_read_and_chosen_and_members_are_made_and_log_in() {
     other.click("form button");
     other.reads("as ann, with a password");
     other.reads("Logs in with");
-    assert!(!other.has("form[action=\"/do/add-member\"]"), "an auditor adds nobody");
+    assert!(!other.has("#add-member-summary"), "an auditor adds nobody");
     accessible(&other, "the members, for an auditor");
     other.go(&format!("{url}/audit"));
     other.reads("invalid_request");

@@ -51,7 +51,7 @@ fn a_change_is_rejected_with_a_reason_and_then_given_up() {
     to_the_change(&ann, "Reject: executed");
     ann.reads("ask the keepers of the database first");
     assert!(ann.text("#state").contains("rejected"), "{}", ann.seen());
-    assert!(!ann.has("form[action=\"/do/publish-change\"]"), "it waits for its author");
+    assert!(!ann.has("form[action$=\"/do/publish-change\"]"), "it waits for its author");
     let rejected = held(&scene, "change.rejected");
     assert_eq!(rejected.len(), 1);
     assert_eq!(rejected[0]["reason"], "ask the keepers of the database first");

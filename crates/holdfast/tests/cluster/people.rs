@@ -60,10 +60,10 @@ fn a_session_writes_through_the_leader_and_ends_with_its_member() {
     let made = call(&cluster, at, ("POST", "/v1/tokens"), &session, &token);
     assert_eq!(made.status, 200, "handed on to the leader: {made:?}");
     let without = call(&cluster, at, ("POST", "/v1/tokens"), &session[..2], &token);
-    assert_eq!(without.status, 403, "no CSRF token: {without:?}");
-    let elsewhere = call(&cluster, other, ("GET", "/v1/whoami"), &session[..1], &Value::Null);
+    assert_eq!(without.status, 401, "no CSRF token: {without:?}");
+    let elsewhere = call(&cluster, other, ("GET", "/v1/whoami"), &session[..3], &Value::Null);
     assert_eq!(elsewhere.status, 401, "the session belongs to the member that opened it: {elsewhere:?}");
-    let me = call(&cluster, at, ("GET", "/v1/whoami"), &session[..1], &Value::Null);
+    let me = call(&cluster, at, ("GET", "/v1/whoami"), &session[..3], &Value::Null);
     let person = me.body["principal"].as_str().expect("a person").to_owned();
     for event in 1..40 {
         let told = format!("{person} {event}");
@@ -86,7 +86,7 @@ fn a_session_writes_through_the_leader_and_ends_with_its_member() {
     assert_eq!(late.status, 401, "the leader knows at once: {late:?}");
     cluster.stop(at);
     cluster.start(at);
-    let after = call(&cluster, at, ("GET", "/v1/whoami"), &session[..1], &Value::Null);
+    let after = call(&cluster, at, ("GET", "/v1/whoami"), &session[..3], &Value::Null);
     assert_eq!(after.status, 401, "and it ends with its server: {after:?}");
 }
 
@@ -94,26 +94,29 @@ fn a_session_writes_through_the_leader_and_ends_with_its_member() {
 fn by_token(cluster: &Cluster, at: usize, leader: usize) {
     let own = ("origin", "http://holdfast");
     let form = Value::String(format!("token={}&to=%2Ftokens", cluster.token()));
-    let entered = call(cluster, at, ("POST", "/login"), &[own], &form);
-    assert_eq!((entered.status, entered.header("location")), (303, Some("/tokens")), "{entered:?}");
-    let cookie = entered.header("set-cookie").and_then(|cookie| cookie.split(';').next()).expect("a cookie");
-    let page = call(cluster, at, ("GET", "/tokens"), &[("cookie", cookie)], &Value::Null);
-    let page = page.body.as_str().expect("a page");
-    let csrf = page.split("name=\"csrf\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
-    let (csrf, id) = (csrf.expect("a form").to_owned(), fresh().to_string());
-    let session =
-        [("cookie", cookie), own, ("holdfast-csrf", csrf.as_str()), ("idempotency-key", id.as_str())];
+    let log_in = |headers: &[(&str, &str)]| {
+        let entered = call(cluster, at, ("POST", "/login"), headers, &form);
+        let cookie = entered.header("set-cookie").and_then(|cookie| cookie.split(';').next());
+        let csrf = entered.header("location").and_then(|page| page.split('/').nth(2));
+        [cookie, csrf].map(|secret| secret.unwrap_or_else(|| panic!("{entered:?}")).to_owned())
+    };
+    let ([cookie, csrf], id) = (log_in(&[own]), fresh().to_string());
+    let first = [("cookie", &*cookie), own, ("holdfast-csrf", &*csrf)];
+    let early = call(cluster, at, ("POST", "/v1/tokens"), &first, &Value::Null);
+    assert_eq!(early.body["code"], "login_required", "it is not handed on: {early:?}");
+    let [cookie, csrf] = log_in(&first);
+    let session = [("cookie", &*cookie), own, ("holdfast-csrf", &*csrf), ("idempotency-key", &*id)];
     let token = json!({ "name": "by-token", "role": "viewer", "expires_in": "1h" });
     let made = call(cluster, at, ("POST", "/v1/tokens"), &session, &token);
     assert_eq!(made.status, 200, "handed on to the leader: {made:?}");
-    let me = call(cluster, at, ("GET", "/v1/whoami"), &session[..1], &Value::Null);
+    let me = call(cluster, at, ("GET", "/v1/whoami"), &session[..3], &Value::Null);
     let token = me.body["token"].as_str().expect("a token");
     for path in ["/v1/whoami", "/v1/tokens"] {
         let vouched = call(cluster, leader, ("GET", path), &[("holdfast-vouched", token)], &Value::Null);
         assert_eq!(vouched.status, 401, "nobody vouches from outside: {vouched:?}");
     }
-    let out = call(cluster, at, ("POST", "/logout"), &session[..2], &Value::String(format!("csrf={csrf}")));
+    let out = call(cluster, at, ("POST", "/logout"), &session[..3], &Value::Null);
     assert_eq!(out.status, 303, "{out:?}");
-    let after = call(cluster, at, ("GET", "/v1/whoami"), &session[..1], &Value::Null);
+    let after = call(cluster, at, ("GET", "/v1/whoami"), &session[..3], &Value::Null);
     assert_eq!(after.status, 401, "it is out: {after:?}");
 }

@@ -60,7 +60,7 @@ pub(crate) fn tell(http: &Http, caller: Option<&Caller>, id: RequestId, carried:
         problem.request_id = problem.request_id.or(Some(id));
         return;
     }
-    if matches!(problem.code, Code::Unauthenticated | Code::Forbidden) {
+    if matches!(problem.code, Code::Unauthenticated | Code::Forbidden | Code::LoginRequired) {
         // Unauthorized callers learn nothing about the request.
         problem.request_id = None;
         if known(http, id, problem, |_, _| true) != Outcome::NotExecuted {

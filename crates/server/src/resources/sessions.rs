@@ -2,7 +2,7 @@
 
 use crate::http::{
     Caller, Http, RawRequest, Result, Versioned,
-    sessions::{NewSession, SEC_FETCH_SITE, check_origin, close, open},
+    sessions::{NewSession, check_origin, close, is_browser, open},
 };
 use api::LoginRequest;
 use axum::{
@@ -14,7 +14,7 @@ use axum::{
 /// `POST /v1/login`. Pages of other sites may not log a user in.
 pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Result<Response> {
     let headers = &request.parts.headers;
-    if headers.contains_key(header::ORIGIN) || headers.contains_key(SEC_FETCH_SITE) {
+    if is_browser(headers) {
         check_origin(headers)?;
     }
     let asked: LoginRequest = request.json()?;

@@ -10,7 +10,7 @@ use api::{
     PersonRequest, TokenRole, routes,
 };
 use holdfast_server::{Options, providers::Settings};
-use reqwest::{Response, StatusCode};
+use reqwest::{Response, StatusCode, header::HeaderMap};
 use rt::Clock as _;
 use types::{DurationMs, limits};
 
@@ -32,8 +32,8 @@ struct Sent {
 struct Seen {
     status: u16,
     page: String,
-    /// The session, if one was opened.
-    session: Option<String>,
+    /// The headers of the session, if one was opened.
+    session: Option<HeaderMap>,
 }
 
 impl Seen {
@@ -89,12 +89,12 @@ impl Scene {
     }
 
     async fn begin(&self) -> Sent {
-        self.begin_with("").await
+        self.begin_with(&HeaderMap::new()).await
     }
 
-    /// The same in a browser that has these cookies.
-    async fn begin_with(&self, cookies_of: &str) -> Sent {
-        let request = self.get("/login/corp?to=%2Fnodes").header("cookie", cookies_of);
+    /// The same in a browser that has this session.
+    async fn begin_with(&self, session: &HeaderMap) -> Sent {
+        let request = self.get("/login/corp?to=%2Fnodes").headers(session.clone());
         let answer = request.send().await.expect("an answer");
         assert_eq!(answer.status(), StatusCode::SEE_OTHER, "{:?}", answer.text().await);
         let place = answer.headers()["location"].to_str().expect("text").to_owned();
@@ -120,8 +120,8 @@ impl Scene {
         self.back(&sent.cookie, &query).await
     }
 
-    async fn status_of(&self, session: &str) -> u16 {
-        let asked = self.world.bare("GET", routes::WHOAMI.path()).header("cookie", session);
+    async fn status_of(&self, session: &HeaderMap) -> u16 {
+        let asked = self.world.bare("GET", routes::WHOAMI.path()).headers(session.clone());
         asked.send().await.expect("an answer").status().as_u16()
     }
 }
@@ -130,7 +130,12 @@ async fn seen(answer: Response) -> Seen {
     let status = answer.status().as_u16();
     let set = cookies(&answer);
     let session = set.iter().find(|line| line.starts_with("holdfast=hf_"));
-    let session = session.map(|line| line.split(';').next().expect("a pair").to_owned());
+    let session = session.map(|line| {
+        let csrf = answer.headers()["refresh"].to_str().expect("text").split('/').nth(2);
+        let pairs = [("cookie", line.split(';').next()), (routes::CSRF, csrf)];
+        let header = |(name, value): (&str, Option<&str>)| Some((name.parse().ok()?, value?.parse().ok()?));
+        pairs.into_iter().filter_map(header).collect()
+    });
     Seen { status, page: answer.text().await.expect("text"), session }
 }
 
@@ -147,22 +152,23 @@ async fn a_linked_member_logs_in_and_goes_on_to_where_it_wanted() {
     let query = scene.issuer.logs_in(&sent.place, SUBJECT);
     let request = scene.get(&format!("/login/corp/callback?{query}")).header("cookie", &sent.cookie);
     let answer = request.send().await.expect("an answer");
-    assert_eq!(
-        (answer.status(), &answer.headers()["refresh"]),
-        (StatusCode::OK, &"0;url=/nodes".parse().expect("a value"))
+    let refresh = answer.headers()["refresh"].to_str().expect("text");
+    assert!(
+        answer.status() == 200 && refresh.starts_with("0;url=/s/") && refresh.ends_with("/nodes"),
+        "{answer:?}"
     );
     assert!(cookies(&answer).iter().any(|line| line.starts_with("holdfast-login=; ")), "taken back");
     let session = seen(answer).await.session.expect("a session");
-    let who = scene.world.bare("GET", routes::WHOAMI.path()).header("cookie", &session).send().await;
+    let who = scene.world.bare("GET", routes::WHOAMI.path()).headers(session.clone()).send().await;
     let who: api::Whoami = who.expect("an answer").json().await.expect("JSON");
     assert_eq!((who.role, who.member, who.token), (TokenRole::Developer, Some(name("ann")), None));
     assert_eq!(scene.world.core.head().event, head, "a login is nothing for the log");
-    let page = scene.get("/").header("cookie", &session).send().await.expect("an answer");
+    let page = scene.get("/").headers(session.clone()).send().await.expect("an answer");
     assert_eq!(page.status(), StatusCode::OK);
-    let own = scene.get("/members").header("cookie", &session).send().await.expect("an answer");
+    let own = scene.get("/members").headers(session.clone()).send().await.expect("an answer");
     let own = own.text().await.expect("text");
     assert!(own.contains("as ann, with a password or a login provider"), "{own}");
-    assert!(own.contains("action=\"/do/own-token\""), "a token for the command line: {own}");
+    assert!(own.contains("own-token-login"), "a token for the command line: {own}");
     let keys = scene.issuer.asked_for_keys();
     assert!(scene.log_in(SUBJECT).await.session.is_some());
     assert_eq!(scene.issuer.asked_for_keys(), keys, "what the provider said is kept for a while");
@@ -336,6 +342,7 @@ async fn a_browser_has_one_session_whatever_its_login() {
     scene.back(&sent.cookie, "error=access_denied").await.is_refused_as(Code::LoginExpired);
     assert_eq!(scene.status_of(&first).await, 200, "who does not come in again is not thrown out");
     let sent = scene.begin_with(&first).await;
+    assert!(sent.place.ends_with("&prompt=login") && !scene.begin().await.place.contains("prompt="));
     let query = scene.issuer.logs_in(&sent.place, SUBJECT);
     let second = scene.back(&sent.cookie, &query).await.session.expect("a session");
     let all = [&first, &second, &elsewhere];

@@ -46,7 +46,7 @@ impl Browser {
     }
 
     fn read(&self, world: &World, path: &str) -> reqwest::RequestBuilder {
-        world.bare("GET", path).header("cookie", &self.cookie)
+        world.bare("GET", path).header("cookie", &self.cookie).header(routes::CSRF, &self.csrf)
     }
 
     fn write(&self, world: &World, method: &str, path: &str) -> reqwest::RequestBuilder {
@@ -107,11 +107,13 @@ async fn a_session_writes_only_with_its_csrf_token_and_from_its_own_pages() {
         request.header(routes::IDEMPOTENCY_KEY, world.id().to_string())
     };
     let (csrf, own) = (browser.csrf.as_str(), browser.origin.as_str());
+    for request in
+        [bare(), bare().header("origin", own), bare().header("origin", own).header(routes::CSRF, "guessed")]
+    {
+        assert_eq!(problem(request).await.0, 401);
+    }
     for request in [
-        bare(),
-        bare().header("origin", own),
         bare().header(routes::CSRF, csrf),
-        bare().header("origin", own).header(routes::CSRF, "guessed"),
         bare().header("origin", "http://evil.example").header(routes::CSRF, csrf),
         bare().header("sec-fetch-site", "cross-site").header("origin", own).header(routes::CSRF, csrf),
     ] {
@@ -124,7 +126,7 @@ async fn a_session_writes_only_with_its_csrf_token_and_from_its_own_pages() {
 }
 
 #[tokio::test]
-async fn no_route_is_opened_by_a_session_that_is_none_and_none_written_without_its_csrf_token() {
+async fn every_operation_needs_an_open_session_and_its_csrf_token() {
     let world = World::start().await;
     add(&world, "ann", TokenRole::Owner).await;
     add(&world, "bea", TokenRole::Owner).await;
@@ -139,13 +141,8 @@ async fn no_route_is_opened_by_a_session_that_is_none_and_none_written_without_i
             assert_eq!(status, 401, "{method} {path} with {cookie}");
         }
         let by_cookie = world.bare(&method, &url).header("cookie", &ann.cookie);
-        let wanted = match (method.as_str(), path.starts_with("/v1/node/")) {
-            (_, true) => 401,
-            ("GET", false) => continue,
-            _ => 403,
-        };
         let (status, _) = problem(by_cookie.header("origin", world.url())).await;
-        assert_eq!(status, wanted, "{method} {path} without the CSRF token");
+        assert_eq!(status, 401, "{method} {path} without the CSRF token");
     }
     assert_eq!(world.core.head().event, head, "nothing was written for any of them");
 }

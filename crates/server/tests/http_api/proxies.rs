@@ -115,7 +115,8 @@ async fn fm_cfg12_every_stream_comes_through_nginx_at_once_and_is_kept_open() {
     let head = world.core.head().event;
     let mut events = Reader::open(&proxy, "events", &format!("/v1/events?after={head}"), owner).await;
     let mut audit = Reader::open(&proxy, "audit", "/v1/audit", owner).await;
-    let mut page = Reader::open(&proxy, "the page", &format!("/live?after={head}"), cookie).await;
+    let mut page =
+        Reader::open(&proxy, "the page", &visitor.path(&format!("/live?after={head}")), cookie).await;
     let mut watch = Reader::open(&proxy, "watch", "/v1/orgs/main/config/shop/watch", owner).await;
     let mut plans = Reader::open(&proxy, "plans", "/v1/node/edge-stream?generation=0", node).await;
     plans.reads("event: plan").await;

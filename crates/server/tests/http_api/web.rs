@@ -12,7 +12,7 @@ use rt::SimDisk;
 use std::collections::BTreeSet;
 use types::{EventId, limits};
 
-const PAGES: [&str; 13] = [
+pub const PAGES: [&str; 13] = [
     "/",
     "/apps",
     "/config",
@@ -32,6 +32,7 @@ const PAGES: [&str; 13] = [
 pub struct Visitor<'a> {
     world: &'a World,
     pub cookie: String,
+    pub csrf: String,
 }
 
 impl<'a> Visitor<'a> {
@@ -42,72 +43,90 @@ impl<'a> Visitor<'a> {
         Self::of(world, &answer)
     }
 
+    /// Logs in again, so that it may create tokens, users and roles.
+    pub async fn again(self, secret: &str) -> Self {
+        Self::of(self.world, &enter(self.world, Some(&self), &[("token", secret)]).await)
+    }
+
     /// The one that an answer lets in.
-    fn of(world: &'a World, answer: &Response) -> Self {
+    pub fn of(world: &'a World, answer: &Response) -> Self {
         let cookie = set_cookie(answer);
         assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
         assert!(!cookie.contains("Domain"), "for the host that was asked only: {cookie}");
         let cookie = cookie.split(';').next().expect("a pair").to_owned();
         assert!(cookie.starts_with("holdfast="), "one cookie, whatever somebody logs in with: {cookie}");
-        Self { world, cookie }
+        let csrf = answer.headers()["location"].to_str().expect("text").split('/').nth(2);
+        Self { world, cookie, csrf: csrf.expect("a token").to_owned() }
+    }
+
+    /// The path of a page in its session.
+    pub fn path(&self, path: &str) -> String {
+        format!("/s/{}{path}", self.csrf)
+    }
+
+    fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
+        self.world.bare(method, &self.path(path)).header("cookie", &self.cookie)
+    }
+
+    /// A call of the API from one of its pages.
+    pub fn api(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
+        let request = self.world.bare(method, path).header("cookie", &self.cookie);
+        request.header(routes::CSRF, &self.csrf).header("sec-fetch-site", "same-origin")
+    }
+
+    /// The text of a page with plain links, as the script leaves them.
+    async fn text(&self, answer: Response) -> String {
+        answer.text().await.expect("a page").replace(&self.path(""), "")
     }
 
     /// What an open page reads by itself.
     async fn reads_by_itself(&self, path: &str) -> StatusCode {
-        let request = self.world.bare("GET", path).header("cookie", &self.cookie);
-        request.header("holdfast-unattended", "true").send().await.expect("an answer").status()
+        self.request("GET", path)
+            .header("holdfast-unattended", "true")
+            .send()
+            .await
+            .expect("an answer")
+            .status()
     }
 
-    async fn log_out(&self, csrf: &str) -> Response {
-        let request = self.world.bare("POST", "/logout").header("cookie", &self.cookie);
-        let request = request.header("sec-fetch-site", "same-origin");
-        let request = request.header("content-type", "application/x-www-form-urlencoded");
-        request.body(encoded(&[("csrf", csrf)])).send().await.expect("an answer")
-    }
-
-    /// What its forms bring back.
-    async fn csrf(&self) -> String {
-        let page = self.page("/").await;
-        let after = page.split("name=\"csrf\" value=\"").nth(1);
-        after.and_then(|rest| rest.split('"').next()).expect("logout's").to_owned()
+    async fn log_out(&self) -> Response {
+        self.request("POST", "/logout")
+            .header("sec-fetch-site", "same-origin")
+            .send()
+            .await
+            .expect("an answer")
     }
 
     pub async fn get(&self, path: &str) -> Response {
-        let request =
-            self.world.bare("GET", path).header("cookie", &self.cookie).header("accept", "text/html");
-        request.send().await.expect("an answer")
+        self.request("GET", path).header("accept", "text/html").send().await.expect("an answer")
     }
 
     /// Whether its session is none any more. A browser would be sent to log in.
-    async fn is_out(&self) -> bool {
-        let request = self.world.bare("GET", "/live").header("cookie", &self.cookie);
-        request.send().await.expect("an answer").status() == StatusCode::UNAUTHORIZED
+    pub async fn is_out(&self) -> bool {
+        self.request("GET", "/live").send().await.expect("an answer").status() == StatusCode::UNAUTHORIZED
     }
 
     pub async fn page(&self, path: &str) -> String {
         let answer = self.get(path).await;
-        let (status, text) = (answer.status(), answer.text().await.expect("a page"));
+        let (status, text) = (answer.status(), self.text(answer).await);
         assert_eq!(status, StatusCode::OK, "{path}: {text}");
         text
     }
 
     /// Sends a form with what its page gave it.
     pub async fn send(&self, page: &str, act: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
-        let text = self.page(page).await;
-        let id = hidden(&text, act, "request_id");
-        self.send_as(&hidden(&text, act, "csrf"), act, &[&[("request_id", id.as_str())], fields].concat())
-            .await
+        let id = hidden(&self.page(page).await, act, "request_id");
+        self.post(act, &[&[("request_id", id.as_str())], fields].concat()).await
     }
 
-    async fn send_as(&self, csrf: &str, act: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
-        let fields = [&[("csrf", csrf)], fields].concat();
-        let request = self.form(act, &fields).header("sec-fetch-site", "same-origin");
-        let answer = request.send().await.expect("an answer");
-        (answer.status(), answer.text().await.expect("a page"))
+    pub async fn post(&self, act: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
+        let answer =
+            self.form(act, fields).header("sec-fetch-site", "same-origin").send().await.expect("an answer");
+        (answer.status(), self.text(answer).await)
     }
 
     fn form(&self, act: &str, fields: &[(&str, &str)]) -> reqwest::RequestBuilder {
-        let request = self.world.bare("POST", &format!("/do/{act}")).header("cookie", &self.cookie);
+        let request = self.request("POST", &format!("/do/{act}"));
         request.header("content-type", "application/x-www-form-urlencoded").body(encoded(fields))
     }
 }
@@ -120,7 +139,7 @@ fn encoded(fields: &[(&str, &str)]) -> String {
 }
 
 /// A client that stays where it is sent away.
-fn unmoved() -> reqwest::Client {
+pub fn unmoved() -> reqwest::Client {
     let _installed_before = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
     client.no_proxy().tls_certs_only([]).build().expect("a client")
@@ -131,21 +150,22 @@ fn set_cookie(answer: &Response) -> String {
 }
 
 async fn log_in(world: &World, secret: &str) -> Response {
-    enter(world, "", &[("token", secret), ("to", "/nodes")]).await
+    enter(world, None, &[("token", secret), ("to", "/nodes")]).await
 }
 
-/// Sends the form of a login, from a browser that has these cookies.
-async fn enter(world: &World, cookies: &str, fields: &[(&str, &str)]) -> Response {
-    let request = unmoved().post(format!("{}/login", world.url())).header("sec-fetch-site", "same-origin");
+/// Sends the form of a login, from a page of a session if there is one.
+pub async fn enter(world: &World, from: Option<&Visitor<'_>>, fields: &[(&str, &str)]) -> Response {
+    let (path, cookie) = from.map_or(("/login".to_owned(), ""), |from| (from.path("/login"), &from.cookie));
+    let request = unmoved().post(format!("{}{path}", world.url())).header("sec-fetch-site", "same-origin");
     let request =
-        request.header("content-type", "application/x-www-form-urlencoded").header("cookie", cookies);
+        request.header("content-type", "application/x-www-form-urlencoded").header("cookie", cookie);
     request.body(encoded(fields)).send().await.expect("an answer")
 }
 
-const PASSWORD: &str = "correct horse battery";
+pub const PASSWORD: &str = "correct horse battery";
 
 /// Adds a member.
-async fn member(world: &World, called: &str, role: &str) {
+pub async fn member(world: &World, called: &str, role: &str) {
     let member = serde_json::json!({ "name": called, "role": role, "password": PASSWORD }).to_string();
     let request = world.bare("POST", api::routes::MEMBERS.path()).bearer_auth(OWNER).body(member);
     let added = request.header(api::routes::IDEMPOTENCY_KEY, world.id().to_string()).send().await;
@@ -182,7 +202,8 @@ async fn nobody_gets_in_without_a_token_and_the_way_back_is_kept() {
     assert!(posted.status().is_client_error(), "{}", posted.status());
     let live = world.bare("GET", "/live").send().await.expect("an answer");
     assert_eq!(live.status(), StatusCode::UNAUTHORIZED);
-    assert_eq!(log_in(&world, OWNER).await.headers()["location"], "/nodes");
+    let answer = log_in(&world, OWNER).await;
+    assert_eq!(answer.headers()["location"], Visitor::of(&world, &answer).path("/nodes"));
 }
 
 #[tokio::test]
@@ -207,6 +228,9 @@ async fn every_page_is_small_says_as_of_when_and_lets_nothing_else_in() {
         let wanted = if path == "/cluster" { 503 } else { 200 };
         assert_eq!(status.as_u16(), wanted, "{path}: {text}");
         assert!(text.len() < 100 << 10, "{path}: {} bytes", text.len());
+        let links = text.split("<a ").chain(text.split("<form ")).skip(1).map(|tag| tag.split('>').next());
+        let is_plain = |tag: &&str| tag.contains("=\"/") && !tag.contains(&visitor.path("/"));
+        assert_eq!(links.flatten().find(is_plain), None, "{path}: it works without a script");
         assert!(!text.contains("<b>"), "{path} shows what it was given as markup");
         assert!(!text.contains("style=\"") && !text.contains("onclick"), "{path} has nothing inline");
         assert!(text.contains("<html lang=\"en\">") && text.contains("href=\"#main\""), "{path}");
@@ -217,7 +241,7 @@ async fn every_page_is_small_says_as_of_when_and_lets_nothing_else_in() {
             text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
         assert_eq!(loads.len(), 3, "{path}");
         for name in loads {
-            let asset = visitor.get(&format!("/assets/{name}")).await;
+            let asset = world.bare("GET", &format!("/assets/{name}")).send().await.expect("a file");
             assert!(asset.headers()["cache-control"].to_str().expect("text").contains("immutable"), "{name}");
         }
     }
@@ -236,7 +260,15 @@ async fn the_first_page_loads_less_than_a_hundred_kilobytes() {
     let text = visitor.page("/").await;
     let mut bytes = text.len();
     for name in text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()) {
-        bytes += visitor.get(&format!("/assets/{name}")).await.bytes().await.expect("whole").len();
+        bytes += world
+            .bare("GET", &format!("/assets/{name}"))
+            .send()
+            .await
+            .expect("a file")
+            .bytes()
+            .await
+            .expect("whole")
+            .len();
     }
     assert!(bytes < 100_000, "{bytes} bytes");
 }
@@ -247,10 +279,9 @@ async fn a_form_that_is_sent_twice_runs_once() {
     world.apply("registry.test/shop:1").await;
     let visitor = Visitor::new(&world, OWNER).await;
     let page = visitor.page(PROD).await;
-    let (csrf, id) = (hidden(&page, "scale", "csrf"), hidden(&page, "scale", "request_id"));
+    let id = hidden(&page, "scale", "request_id");
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "5"), ("request_id", &id)]].concat();
-    let (first, second) =
-        tokio::join!(visitor.send_as(&csrf, "scale", &fields), visitor.send_as(&csrf, "scale", &fields));
+    let (first, second) = tokio::join!(visitor.post("scale", &fields), visitor.post("scale", &fields));
     for (status, text) in [&first, &second] {
         assert_eq!(*status, StatusCode::OK, "{text}");
         assert!(
@@ -260,7 +291,7 @@ async fn a_form_that_is_sent_twice_runs_once() {
         assert!(text.contains(&format!("/requests?id={id}")), "{text}");
     }
     let head = world.core.head().event;
-    let (status, _) = visitor.send_as(&csrf, "scale", &fields).await;
+    let (status, _) = visitor.post("scale", &fields).await;
     assert_eq!((status, world.core.head().event), (StatusCode::OK, head), "a reload writes nothing");
     assert_eq!(world.core.state().envs[&world.env()].scale[&name("web")], 5);
     let looked = visitor.page(&format!("/requests?id={id}")).await;
@@ -295,10 +326,10 @@ async fn a_form_of_which_nobody_knows_the_outcome_can_be_sent_again_as_the_same_
     world.apply("registry.test/shop:1").await;
     let visitor = Visitor::new(&world, OWNER).await;
     let page = visitor.page(PROD).await;
-    let (csrf, id) = (hidden(&page, "scale", "csrf"), hidden(&page, "scale", "request_id"));
+    let id = hidden(&page, "scale", "request_id");
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "5"), ("request_id", &id)]].concat();
     world.log.hold();
-    let ((status, text), ()) = tokio::join!(visitor.send_as(&csrf, "scale", &fields), async {
+    let ((status, text), ()) = tokio::join!(visitor.post("scale", &fields), async {
         world.until_held().await;
         world.log.fail_held(log::AppendError::Unknown);
     });
@@ -313,17 +344,11 @@ async fn a_form_of_another_page_or_session_does_nothing() {
     world.apply("registry.test/shop:1").await;
     let (visitor, other) = (Visitor::new(&world, OWNER).await, Visitor::new(&world, OWNER).await);
     let page = visitor.page(PROD).await;
-    let (csrf, id) = (hidden(&page, "scale", "csrf"), hidden(&page, "scale", "request_id"));
+    let id = hidden(&page, "scale", "request_id");
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "7"), ("request_id", &id)]].concat();
     let head = world.core.head().event;
-    let forged = [
-        (other.send_as(&csrf, "scale", &fields).await.0, "another session's"),
-        (visitor.send_as("", "scale", &fields).await.0, "none"),
-    ];
-    for (status, why) in forged {
-        assert_eq!(status, StatusCode::FORBIDDEN, "{why}");
-    }
-    let whole = [&[("csrf", csrf.as_str())], &fields[..]].concat();
+    let mixed = Visitor { csrf: visitor.csrf.clone(), ..other };
+    assert_eq!(mixed.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED, "another session's token");
     for headers in [
         vec![("sec-fetch-site", "cross-site")],
         vec![("sec-fetch-site", "same-site")],
@@ -331,14 +356,14 @@ async fn a_form_of_another_page_or_session_does_nothing() {
         vec![("origin", "null")],
         vec![],
     ] {
-        let request = visitor.form("scale", &whole);
+        let request = visitor.form("scale", &fields);
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let status = request.send().await.expect("an answer").status();
         assert_eq!(status, StatusCode::FORBIDDEN, "{headers:?}");
     }
     assert_eq!(world.core.head().event, head, "nothing was done");
     let large = "x".repeat(limits::FORM_BODY + 1);
-    let (status, text) = visitor.send_as(&csrf, "scale", &[("process", &large)]).await;
+    let (status, text) = visitor.post("scale", &[("process", &large)]).await;
     assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
     assert!(text.contains("larger than 64Ki") && text.contains("make it shorter"), "{text}");
 }
@@ -353,11 +378,6 @@ async fn a_viewer_reads_and_does_nothing_whatever_is_sent() {
     for path in ["/nodes", "/tokens"] {
         assert_eq!(viewer.get(path).await.status(), StatusCode::FORBIDDEN, "{path}");
     }
-    let csrf = text
-        .split("name=\"csrf\" value=\"")
-        .nth(1)
-        .and_then(|rest| rest.split('"').next())
-        .expect("logout's");
     let (head, id) = (world.core.head().event, world.id().to_string());
     for act in ["scale", "restart", "rollback", "deploy", "drain", "token", "revoke", "promote", "adopt"] {
         let fields =
@@ -365,7 +385,7 @@ async fn a_viewer_reads_and_does_nothing_whatever_is_sent() {
         let fields =
             [&fields[..], &[("image", "x"), ("name", "n"), ("role", "owner"), ("request_id", &id)]].concat();
         let fields = [&fields[..], &[("expires_in", "1h"), ("reason", "why"), ("release", "1")]].concat();
-        let (status, text) = viewer.send_as(csrf, act, &fields).await;
+        let (status, text) = viewer.post(act, &fields).await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{act}: {text}");
     }
     assert_eq!(world.core.head().event, head);
@@ -378,9 +398,7 @@ async fn a_viewer_reads_and_does_nothing_whatever_is_sent() {
 #[tokio::test]
 async fn a_session_ends_with_its_token_with_time_and_with_a_logout() {
     let world = World::start().await;
-    let visitor = Visitor::new(&world, OWNER).await;
-    let page = visitor.page("/tokens").await;
-    let csrf = hidden(&page, "token", "csrf");
+    let visitor = Visitor::new(&world, OWNER).await.again(OWNER).await;
     let fields = [("name", "short"), ("role", "owner"), ("expires_in", "1h")];
     let (status, text) = visitor.send("/tokens", "token", &fields).await;
     assert_eq!(status, StatusCode::OK, "{text}");
@@ -400,12 +418,9 @@ async fn a_session_ends_with_its_token_with_time_and_with_a_logout() {
     world.clock.advance(limits::SESSION_IDLE);
     assert!(visitor.is_out().await, "nobody came by");
     let again = Visitor::new(&world, OWNER).await;
-    let page = again.page("/tokens").await;
-    assert_ne!(hidden(&page, "token", "csrf"), csrf);
-    let own = hidden(&page, "token", "csrf");
-    assert_eq!(again.log_out(&csrf).await.status(), StatusCode::FORBIDDEN);
+    Visitor { cookie: again.cookie.clone(), ..visitor }.log_out().await;
     again.page("/").await;
-    again.log_out(&own).await;
+    again.log_out().await;
     assert!(again.is_out().await);
 }
 
@@ -431,7 +446,7 @@ async fn a_member_logs_in_with_a_password_does_what_its_role_may_and_logs_out() 
     let world = World::start().await;
     world.apply("registry.test/shop:1").await;
     member(&world, "ann", "developer").await;
-    let enter = async |password: &str| enter(&world, "", &[("name", "ann"), ("password", password)]).await;
+    let enter = async |password: &str| enter(&world, None, &[("name", "ann"), ("password", password)]).await;
     let wrong = enter("a guess at a password").await;
     assert_eq!(wrong.status(), StatusCode::UNAUTHORIZED);
     assert!(!wrong.headers().contains_key("set-cookie"));
@@ -443,13 +458,10 @@ async fn a_member_logs_in_with_a_password_does_what_its_role_may_and_logs_out() 
     let (status, text) = ann.send(PROD, "scale", &fields).await;
     assert_eq!(status, StatusCode::OK, "{text}");
     assert_eq!(world.core.state().envs[&world.env()].scale[&name("web")], 4);
-    let csrf = hidden(&ann.page(PROD).await, "scale", "csrf");
     let id = world.id().to_string();
-    let (status, text) = ann.send_as(&csrf, "drain", &[("node", "one"), ("request_id", &id)]).await;
+    let (status, text) = ann.post("drain", &[("node", "one"), ("request_id", &id)]).await;
     assert_eq!(status, StatusCode::FORBIDDEN, "{text}");
-    let (status, _) = ann.send_as("other", "scale", &fields).await;
-    assert_eq!(status, StatusCode::FORBIDDEN);
-    ann.log_out(&csrf).await;
+    ann.log_out().await;
     assert!(ann.is_out().await);
 }
 
@@ -478,11 +490,12 @@ async fn a_form_is_shown_exactly_to_those_whose_role_the_api_lets_send_it() {
         };
         let made =
             world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("a token");
-        let visitor = Visitor::new(&world, &made.result.secret.expect("a secret")).await;
+        let secret = made.result.secret.expect("a secret");
+        let visitor = Visitor::new(&world, &secret).await.again(&secret).await;
         let (mut offered, first) = (BTreeSet::new(), visitor.page("/").await);
         for path in PAGES.into_iter().chain([PROD, unseen.as_str()]) {
             let answer = visitor.get(path).await;
-            let (status, text) = (answer.status(), answer.text().await.expect("a page"));
+            let (status, text) = (answer.status(), visitor.text(answer).await);
             let leads = !PAGES.contains(&path) || first.contains(&format!("href=\"{path}\""));
             let opens = status != StatusCode::FORBIDDEN;
             assert_eq!(leads, opens, "{role}: the menu leads to {path}, which is {status}");
@@ -494,14 +507,12 @@ async fn a_form_is_shown_exactly_to_those_whose_role_the_api_lets_send_it() {
     assert!(all.len() >= 16, "{all:?}");
     assert!(shown.iter().all(|(_, _, offered)| offered.is_subset(&all)), "an owner may do everything");
     for (role, visitor, offered) in &shown {
-        let page = visitor.page("/").await;
-        let csrf = page.split("name=\"csrf\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
         // The target does not exist, so nothing is executed for any caller.
         let id = world.id().to_string();
         let places = ["app", "env", "node", "id", "name"].map(|place| (place, "none"));
         let fields = [&places[..], &[("request_id", &id)]].concat();
         for act in &all {
-            let (status, text) = visitor.send_as(csrf.expect("logout's"), act, &fields).await;
+            let (status, text) = visitor.post(act, &fields).await;
             let refused = status == StatusCode::FORBIDDEN && text.contains("may not do this; it takes");
             assert_eq!(refused, !offered.contains(act), "{role}: {act} is {status}: {text}");
         }
@@ -546,21 +557,17 @@ async fn the_audit_page_shows_what_was_attempted_and_chooses() {
 #[tokio::test]
 async fn members_are_added_changed_and_removed_and_each_does_the_own_things() {
     let world = World::start().await;
-    let owner = Visitor::new(&world, OWNER).await;
+    let owner = Visitor::new(&world, OWNER).await.again(OWNER).await;
     let (long, longer) = (" a long password ", "a much longer password");
     let ann = [("name", "ann"), ("role", "viewer"), ("password", long)];
     let (status, text) = owner.send("/members", "add-member", &ann).await;
     assert_eq!(status, StatusCode::OK, "{text}");
     assert!(text.contains("holdfast members create ann --role viewer") && !text.contains(long), "{text}");
     let enter = async |password: &str| {
-        let request =
-            unmoved().post(format!("{}/login", world.url())).header("sec-fetch-site", "same-origin");
-        let request = request.header("content-type", "application/x-www-form-urlencoded");
-        let answer = request.body(encoded(&[("name", "ann"), ("password", password)])).send().await;
-        let answer = answer.expect("an answer");
-        let cookie =
-            answer.headers().get("set-cookie")?.to_str().expect("text").split(';').next()?.to_owned();
-        Some(Visitor { world: &world, cookie })
+        let fields = [("name", "ann"), ("password", password)];
+        let first =
+            Some(enter(&world, None, &fields).await).filter(|answer| answer.status().is_redirection())?;
+        Some(Visitor::of(&world, &enter(&world, Some(&Visitor::of(&world, &first)), &fields).await))
     };
     let visitor = enter(long).await.expect("blanks and all");
     let page = visitor.page("/members").await;
@@ -598,37 +605,27 @@ async fn a_browser_has_one_session_whatever_it_logs_in_with() {
     let world = World::start().await;
     member(&world, "ann", "developer").await;
     let bearer = Visitor::new(&world, VIEWER).await;
-    let failed = enter(&world, &bearer.cookie, &[("name", "ann"), ("password", "a guess at it")]).await;
+    let failed = enter(&world, Some(&bearer), &[("name", "ann"), ("password", "a guess at it")]).await;
     assert_eq!(failed.status(), StatusCode::UNAUTHORIZED);
     assert!(bearer.page("/").await.contains("viewer in main"), "a login that failed ends nothing");
     let ann = [("name", "ann"), ("password", PASSWORD)];
-    let ann = Visitor::of(&world, &enter(&world, &bearer.cookie, &ann).await);
+    let ann = Visitor::of(&world, &enter(&world, Some(&bearer), &ann).await);
     assert!(bearer.is_out().await, "the login of another took its place");
     assert!(ann.page("/").await.contains("developer in main"));
-    let owner = Visitor::of(&world, &enter(&world, &ann.cookie, &[("token", OWNER)]).await);
+    let owner = Visitor::of(&world, &enter(&world, Some(&ann), &[("token", OWNER)]).await);
     assert!(ann.is_out().await, "and so the other way round");
     assert!(owner.page("/").await.contains("owner in main"));
     let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
-    let request = world.bare("POST", api::routes::LOGIN.path()).header("cookie", &owner.cookie).json(&body);
-    let ann = Visitor::of(&world, &request.send().await.expect("an answer"));
-    assert!(owner.is_out().await, "a login of the API too");
-    ann.log_out(&ann.csrf().await).await;
-    assert!(ann.is_out().await && owner.is_out().await && bearer.is_out().await, "nobody is left");
-    // The session of a token is one for the API as well, and writes there by the same rule.
+    let login = owner.api("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
+    assert!(login.status().is_success() && owner.is_out().await, "a login of the API too");
+    // The session of a token is one for the API as well.
     let owner = Visitor::new(&world, OWNER).await;
-    let csrf = owner.csrf().await;
-    let apply = || {
-        let request = world.bare("POST", "/v1/orgs/main/apply").header("cookie", &owner.cookie);
-        let request = request.header(api::routes::IDEMPOTENCY_KEY, world.id().to_string());
-        request.header("sec-fetch-site", "same-origin").json(&shop("registry.test/shop:1"))
-    };
-    let without = apply().send().await.expect("an answer");
-    assert_eq!(without.status(), StatusCode::FORBIDDEN);
-    let with = apply().header(api::routes::CSRF, &csrf).send().await.expect("an answer");
-    assert_eq!(with.status(), StatusCode::OK);
+    let apply =
+        owner.api("POST", "/v1/orgs/main/apply").header(routes::IDEMPOTENCY_KEY, world.id().to_string());
+    let applied = apply.json(&shop("registry.test/shop:1")).send().await.expect("an answer");
+    assert_eq!(applied.status(), StatusCode::OK);
     // A cross-site request cannot log a user out.
     let foreign = world.bare("POST", "/logout").header("sec-fetch-site", "cross-site");
-    let foreign = foreign.header("content-type", "application/x-www-form-urlencoded").body("csrf=");
     let foreign = foreign.send().await.expect("an answer");
     assert_eq!(foreign.status(), StatusCode::FORBIDDEN);
     assert!(!foreign.headers().contains_key("set-cookie"));
@@ -638,7 +635,7 @@ async fn a_browser_has_one_session_whatever_it_logs_in_with() {
 async fn an_open_page_keeps_no_session_from_falling_idle() {
     let world = World::start().await;
     member(&world, "ann", "developer").await;
-    let entered = enter(&world, "", &[("name", "ann"), ("password", PASSWORD)]).await;
+    let entered = enter(&world, None, &[("name", "ann"), ("password", PASSWORD)]).await;
     let (ann, bearer) = (Visitor::of(&world, &entered), Visitor::new(&world, VIEWER).await);
     let step = types::DurationMs::from_secs(300);
     let open_for = async |half_hours: u64| {
@@ -656,7 +653,10 @@ async fn an_open_page_keeps_no_session_from_falling_idle() {
     open_for(1).await;
     world.clock.advance(step);
     assert!(ann.is_out().await && bearer.is_out().await, "pages that are open are no visit");
-    let why = unmoved().get(world.url()).header("cookie", &ann.cookie).header("accept", "text/html");
+    let why = unmoved()
+        .get(world.url() + &ann.path("/"))
+        .header("cookie", &ann.cookie)
+        .header("accept", "text/html");
     let why = why.send().await.expect("an answer").headers()["location"].to_str().expect("text").to_owned();
     assert!(why.contains("Your%20session%20has%20ended"), "{why}");
 }
@@ -668,7 +668,6 @@ async fn a_followed_log_ends_with_the_session_of_its_reader() {
     let instance = world.place(ONE).await;
     let mut messages = attend(&world).await;
     let visitor = Visitor::new(&world, OWNER).await;
-    let csrf = visitor.csrf().await;
     let path = format!("/instances/{instance}/log?tail=1&follow=true");
     let (log, wish) = tokio::join!(visitor.get(&path), async {
         let wish = ask(&mut messages).await;
@@ -687,7 +686,7 @@ async fn a_followed_log_ends_with_the_session_of_its_reader() {
     assert_eq!(log.status(), StatusCode::OK);
     let first = soon("a line", log.chunk()).await.expect("bytes").expect("a line");
     assert_eq!(&first[..], b"before\n");
-    visitor.log_out(&csrf).await;
+    visitor.log_out().await;
     let _nobody_reads = line.send("after\n").await;
     let rest = soon("the end", async {
         let mut rest = Vec::new();
@@ -712,7 +711,11 @@ async fn a_login_stays_on_the_host_that_was_asked() {
     let answer = request.body(encoded(&[("token", OWNER), ("to", "/\t/evil.example")])).send().await;
     let answer = answer.expect("an answer");
     assert_eq!(answer.status(), StatusCode::SEE_OTHER);
-    assert_eq!(answer.headers()["location"], "/", "no way to another server");
+    assert_eq!(
+        answer.headers()["location"],
+        Visitor::of(&world, &answer).path("/"),
+        "no way to another server"
+    );
     Visitor::of(&world, &answer).page("/").await;
     let form = world.bare("GET", "/login?to=/%09/evil.example").send().await.expect("a page");
     let form = form.text().await.expect("text");
@@ -729,20 +732,18 @@ async fn what_the_page_answers_by_itself_is_written_down_like_what_the_api_answe
         assert_eq!(log_in(&world, secret).await.status(), StatusCode::UNAUTHORIZED);
     }
     let password = [("name", "ann"), ("password", PASSWORD)];
-    assert_eq!(enter(&world, "", &password).await.status(), StatusCode::SEE_OTHER);
+    assert_eq!(enter(&world, None, &password).await.status(), StatusCode::SEE_OTHER);
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "3")]].concat();
-    assert_eq!(owner.send_as("of another page", "scale", &fields).await.0, StatusCode::FORBIDDEN);
-    let csrf = owner.csrf().await;
-    let elsewhere = owner.form("scale", &[&[("csrf", csrf.as_str())], &fields[..]].concat());
+    let elsewhere = owner.form("scale", &fields);
     let elsewhere = elsewhere.header("sec-fetch-site", "cross-site").send().await.expect("an answer");
     assert_eq!(elsewhere.status(), StatusCode::FORBIDDEN);
-    let stranger = Visitor { world: &world, cookie: "holdfast=hf_none".to_owned() };
-    assert_eq!(stranger.send_as("x", "scale", &fields).await.0, StatusCode::UNAUTHORIZED);
+    let stranger = Visitor { world: &world, cookie: "holdfast=hf_none".to_owned(), csrf: owner.csrf.clone() };
+    assert_eq!(stranger.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED);
     let mistyped = [("explained", "yes"), ("confirm", "act_1"), ("typed", "shop/beta")];
     let (status, page) = owner.send(PROD, "delete-env", &[&SHOP[..], &mistyped].concat()).await;
     assert!(status.is_client_error() && page.contains("nothing was sent"), "{page}");
     assert!(!page.contains("has the outcome"), "{page}");
-    assert!(owner.log_out(&csrf).await.status().is_success(), "the page after it");
+    assert!(owner.log_out().await.status().is_success(), "the page after it");
 
     let rows =
         world.owner().read_with(routes::AUDIT, &[], &api::AuditQuery::default()).await.expect("a page").rows;
@@ -763,7 +764,6 @@ async fn what_the_page_answers_by_itself_is_written_down_like_what_the_api_answe
             ("denied", expired.as_str(), "/login", stranger.0),
             ("executed", ann.as_str(), api::routes::LOGIN.path(), None),
             ("denied", "nobody", "/do/scale", stranger.1),
-            ("denied", "nobody", "/do/scale", stranger.1),
             ("denied", "nobody", "/do/scale", stranger.0),
             ("refused", bearer.as_str(), "/do/delete-env", Some("acknowledgement_required")),
             ("executed", bearer.as_str(), "/logout", None),
@@ -771,5 +771,5 @@ async fn what_the_page_answers_by_itself_is_written_down_like_what_the_api_answe
         "{rows:#?}"
     );
     let text = format!("{rows:?}");
-    assert!(!text.contains(OWNER) && !text.contains("hf_unknown") && !text.contains(&csrf), "{text}");
+    assert!(!text.contains(OWNER) && !text.contains("hf_unknown") && !text.contains(&owner.csrf), "{text}");
 }

@@ -290,6 +290,7 @@ pub(crate) fn kind(problem: &Problem) -> Option<Ended> {
         Code::Unauthenticated
         | Code::Forbidden
         | Code::Denied
+        | Code::LoginRequired
         | Code::LoginExpired
         | Code::LoginRefused
         | Code::LoginUnlinked => Some(Ended::Denied),

@@ -67,29 +67,28 @@ impl Logins {
 
     /// Counts an attempt before it is made, so that parallel ones do not exceed the limit.
     pub(crate) fn begin(&self, name: &str, from: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
-        let known = known.map(|device| self.count(vec![Counter::Device(device)]));
-        if let Some(Ok(counted)) = known {
-            return Ok(counted);
-        }
         let mut by = vec![Counter::Name(name.to_owned())];
         if let Some(network) = network(from) {
             by.extend([Counter::NameFrom(name.to_owned(), network), Counter::Address(network)]);
         }
-        self.begin_by(by)
+        self.begin_by(known, by)
     }
 
     /// The same for the password change of a logged-in user.
     pub(crate) fn begin_again(&self, member: PersonId) -> Result<Attempt> {
-        self.begin_by(vec![Counter::Member(member)])
+        self.begin_by(None, vec![Counter::Member(member)])
     }
 
     /// The same for a login with a provider, whose user is not known yet.
     pub(crate) fn begin_from(&self, address: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
-        let by = known.map(Counter::Device).or_else(|| network(address).map(Counter::Provider));
-        self.begin_by(by.into_iter().collect())
+        self.begin_by(known, network(address).map(Counter::Provider).into_iter().collect())
     }
 
-    fn begin_by(&self, by: Vec<Counter>) -> Result<Attempt> {
+    /// A device whose own counter is full counts as unknown: an app on this host may have got its cookie.
+    fn begin_by(&self, known: Option<Device>, by: Vec<Counter>) -> Result<Attempt> {
+        if let Some(Ok(counted)) = known.map(|device| self.count(vec![Counter::Device(device)])) {
+            return Ok(counted);
+        }
         self.count(by).map_err(|wait| {
             self.turned_away.fetch_add(1, Ordering::Relaxed);
             let or = ", or use a token, or a browser in which you have logged in here before";
@@ -342,6 +341,11 @@ mod tests {
         assert!(logins.begin_from(here, None).is_err() && logins.begin_from(at("192.0.2.2"), None).is_ok());
         let known = Some(Device::new(PersonId::from_u128(1), 1));
         assert!(logins.begin_from(here, known).is_ok() && logins.begin("ann", here, None).is_ok());
+        while logins.begin_from(here, known).is_ok() {}
+        assert!(
+            logins.begin_from(at("192.0.2.2"), known).is_ok(),
+            "a thief of its cookie locks no device out"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,10 +12,9 @@ use crate::{http::Shared, http::sessions};
 use axum::http::{Extensions, HeaderMap, HeaderValue};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use types::{PersonId, hex, limits};
+use types::{PersonId, cookie, hex, limits};
 
-const COOKIE: CookieName =
-    CookieName { plain: "holdfast-device", secure: "__Host-holdfast-device", same_site: "Strict" };
+const COOKIE: CookieName = CookieName { name: cookie::DEVICE, same_site: "Strict" };
 
 /// A device in which a user has logged in before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,7 +32,7 @@ impl Device {
     /// The device of a request, if its cookie is valid.
     pub(crate) async fn of(http: &Shared, headers: &HeaderMap, connection: &Extensions) -> Option<Self> {
         let (device, signature) =
-            COOKIE.find(headers, sessions::is_encrypted(connection))?.rsplit_once('.')?;
+            COOKIE.values(headers, sessions::is_encrypted(connection)).next()?.rsplit_once('.')?;
         let (member, nonce) = device.split_once('.')?;
         let device = Self { member: member.parse().ok()?, nonce: u128::from_str_radix(nonce, 16).ok()? };
         // Without the cluster's key nothing was signed. A login does not wait for the key, and an invalid cookie must

@@ -3,20 +3,23 @@
 //! ```text
 //!   name + password ─▶ open ──────────┐
 //!   token ─▶ Shared::log_in ──────────┤
-//!   a provider's word ─▶ open_linked ─┴─▶ begin ─▶ cookie ─▶ authenticate (each request) ─▶ Caller
+//!   a provider's word ─▶ open_linked ─┴─▶ begin ─▶ cookie + CSRF token ─▶ authenticate (each request) ─▶ Caller
 //!                                            │ handed on to the leader: the member says who it is
 //!                                            ▼
 //!                                         shut: idle, old, logged in anew, logged out, other password,
 //!                                               other link, removed, token over
 //! ```
 //! Invariants:
-//! - A session is kept in the memory of its server, by the SHA-256 of its secret, and ends with the server. The log
-//!   has nothing of it.
+//! - A session is kept in the memory of its server, and ends with the server. The log has nothing of it.
+//! - `cookies_open_nothing`: browsers send cookies to every port of a host, so also to apps. A session is found only by
+//!   the hash of its cookie together with its CSRF token, which stays in the origin of the console.
 //! - A session is invalid once its user was removed, the password or identity link that opened it changed, or its
 //!   token is invalid. The role is read from the log for each request.
-//! - A browser has one session: a login ends the previous one.
+//! - A browser has one session: a login from one of its pages ends it.
 //! - Requests that an open page makes by itself do not keep the session alive.
-//! - A write needs the session's CSRF token and the same origin.
+//! - A write needs the same origin.
+//! - A browser creates tokens, users and roles only in the first minutes of a session that has replaced an open one,
+//!   that is, after its user has logged in again.
 //! - `only_members_vouch`: a session of another server is accepted only in requests forwarded by that member.
 
 pub(crate) mod devices;
@@ -50,9 +53,9 @@ use domain::{
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, net::IpAddr};
-use types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, limits};
+use types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, cookie, limits};
 
-const COOKIE: CookieName = CookieName { plain: "holdfast", secure: "__Host-holdfast", same_site: "Strict" };
+const COOKIE: CookieName = CookieName { name: cookie::SESSION, same_site: "Strict" };
 /// Tells the answering member which session a forwarded request has.
 const FORWARDED_SESSION: HeaderName = HeaderName::from_static("holdfast-vouched");
 /// The header with which browsers tell where a request comes from.
@@ -60,30 +63,30 @@ pub const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site")
 /// Marks requests that an open page makes by itself.
 pub const UNATTENDED: HeaderName = HeaderName::from_static("holdfast-unattended");
 
-/// The SHA-256 of a session's secret.
+/// The SHA-256 of a session's cookie and CSRF token.
 pub(crate) type Key = [u8; 32];
 
-/// The names of a cookie.
+/// The name of a cookie. Plain HTTP is only served on loopback addresses; over TLS it has [`cookie::HOST_PREFIX`].
 pub(crate) struct CookieName {
-    /// For plain HTTP, which is only served on loopback addresses.
-    pub(crate) plain: &'static str,
-    /// For TLS: browsers restrict the prefix `__Host-` to this host, the path `/` and TLS.
-    pub(crate) secure: &'static str,
+    pub(crate) name: &'static str,
     pub(crate) same_site: &'static str,
 }
 
 impl CookieName {
-    const fn over(&self, encrypted: bool) -> &'static str {
-        if encrypted { self.secure } else { self.plain }
+    fn over(&self, encrypted: bool) -> String {
+        format!("{}{}", if encrypted { cookie::HOST_PREFIX } else { "" }, self.name)
     }
 
-    /// Its value in a request. Over TLS the plain name is ignored: any HTTP server on this host could have set it.
-    pub(crate) fn find<'a>(&self, headers: &'a HeaderMap, encrypted: bool) -> Option<&'a str> {
-        let ours = self.over(encrypted);
-        let lines = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let mut pairs =
-            lines.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-        pairs.find(|(name, _)| *name == ours).map(|(_, value)| value)
+    /// Its values in a request. Over TLS the plain name is ignored: any HTTP server on this host could have set it.
+    pub(crate) fn values<'a>(
+        &self,
+        headers: &'a HeaderMap,
+        encrypted: bool,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        let start = self.over(encrypted) + "=";
+        let pairs =
+            headers.get_all(header::COOKIE).into_iter().flat_map(|line| cookie::pairs(line.as_bytes()));
+        pairs.filter_map(move |pair| str::from_utf8(pair.strip_prefix(start.as_bytes())?).ok())
     }
 
     /// The value of a `Set-Cookie` header. Without `Domain` it is for this host only.
@@ -111,16 +114,30 @@ pub(crate) struct Sessions(Mutex<BTreeMap<Key, Session>>);
 struct Session {
     /// The user, and the login that opened it.
     by: Credential,
-    csrf: String,
+    /// Whether its login counts as the second one that [`Declared::needs_reauthentication`] asks for.
+    is_reauthentication: bool,
     /// In monotonic time, like `used`.
     opened: Timestamp,
     used: Timestamp,
 }
 
 impl Session {
+    fn new(http: &Shared, by: Credential, is_reauthentication: bool) -> Self {
+        let now = http.core.steady();
+        Self { by, is_reauthentication, opened: now, used: now }
+    }
+
     fn lives(&self, now: Timestamp) -> bool {
         now.since(self.used) < limits::SESSION_IDLE && now.since(self.opened) < limits::SESSION_LIFE
     }
+}
+
+/// The two secrets of a session.
+pub struct Secrets {
+    /// The `Set-Cookie` header.
+    pub cookie: HeaderValue,
+    /// The CSRF token: 32 hexadecimal digits.
+    pub csrf: String,
 }
 
 /// A new session.
@@ -132,16 +149,16 @@ pub(crate) struct NewSession {
 
 /// The session of a request.
 #[derive(Clone, Debug)]
-pub(crate) struct ActiveSession {
+pub struct ActiveSession {
     key: Key,
     by: Credential,
-    /// The CSRF token, which every write must contain.
-    pub(crate) csrf: String,
+    /// Whether it may create tokens, users and roles now.
+    pub is_reauthenticated: bool,
 }
 
 impl ActiveSession {
     /// The user.
-    pub(crate) fn owner(&self) -> Actor {
+    pub fn owner(&self) -> Actor {
         self.by.owner()
     }
 }
@@ -182,12 +199,17 @@ impl Sessions {
         if is_use {
             session.used = now;
         }
-        Some(ActiveSession { key, by: session.by, csrf: session.csrf.clone() })
+        let is_recent = now.since(session.opened) < limits::REAUTHENTICATION_LIFE;
+        Some(ActiveSession {
+            key,
+            by: session.by,
+            is_reauthenticated: session.is_reauthentication && is_recent,
+        })
     }
 
-    /// Ends sessions.
-    fn end(&self, previous: &[Key]) {
-        previous.iter().for_each(|key| drop(self.0.lock().remove(key)));
+    /// Ends a session, if there is one.
+    fn end(&self, key: Option<Key>) {
+        key.map(|key| self.0.lock().remove(&key));
     }
 }
 
@@ -208,15 +230,24 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
         return Ok(());
     }
     let headers = request.headers();
-    if !matches!(row.access, Access::May(_)) || headers.contains_key(header::AUTHORIZATION) {
+    let Access::May(permission) = row.access else { return Ok(()) };
+    if headers.contains_key(header::AUTHORIZATION) || !has_session_cookie(headers, request.extensions()) {
         return Ok(());
     }
-    if !has_session_cookie(headers, request.extensions()) {
-        return Ok(());
-    }
-    let Some(found) = find(http, headers, request.extensions()) else { return Err(session_ended()) };
+    let Some(found) = find(http, headers, request.extensions()) else {
+        let detail =
+            format!("the session has ended, or its CSRF token is not in the header {}", routes::CSRF);
+        return Err(Problem::new(Code::Unauthenticated, detail).with_hint("log in again").into());
+    };
     if row.method != "GET" {
-        check_write(&found, headers, None)?;
+        check_origin(headers)?;
+    }
+    if row.needs_reauthentication && !found.is_reauthenticated {
+        Attempt::is_of(request.extensions(), found.owner());
+        caller(&http.core.state(), found.by, http.core.now())?.must(permission)?;
+        let problem = Problem::new(Code::LoginRequired, "creating a token, user or role needs a new login");
+        let hint = format!("log in again, and repeat this within {}", limits::REAUTHENTICATION_LIFE);
+        return Err(problem.with_hint(hint).into());
     }
     let introduced = Authenticated { by: found.by, key: Some(found.key) };
     let value = match found.by {
@@ -225,8 +256,9 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
     };
     let value = HeaderValue::from_str(&value);
     request.headers_mut().insert(FORWARDED_SESSION, value.expect("an id and a number can stand in a header"));
-    // Only this server needs the secret.
+    // Only this server needs the secrets.
     request.headers_mut().remove(header::COOKIE);
+    request.headers_mut().remove(routes::CSRF);
     request.extensions_mut().insert(introduced);
     Ok(())
 }
@@ -265,13 +297,15 @@ pub(crate) fn user_of(state: &Decided, id: PersonId, proof: EventId) -> Option<&
     state.people.get(&id).filter(|person| person.proves(proof))
 }
 
-/// The session whose cookie a request has. Keeps it alive, unless the page made the request by itself.
+/// The session whose cookie and CSRF token a request has. Keeps it alive, unless the page made the request by itself.
 pub(crate) fn find(http: &Shared, headers: &HeaderMap, connection: &Extensions) -> Option<ActiveSession> {
-    let key = hashed(secret(headers, connection)?);
-    let found = http.sessions.get(key, http.core.steady(), !headers.contains_key(UNATTENDED))?;
+    let (csrf, is_use) = (headers.get(routes::CSRF)?.as_bytes(), !headers.contains_key(UNATTENDED));
+    // Without TLS a sibling name can add cookies of the same name.
+    let mut keys = COOKIE.values(headers, is_encrypted(connection)).map(|secret| key_of(secret, csrf));
+    let found = keys.find_map(|key| http.sessions.get(key, http.core.steady(), is_use))?;
     match caller(&http.core.state(), found.by, http.core.now()) {
         Err(refused) if refused.problem.code == Code::Unauthenticated => {
-            http.sessions.0.lock().remove(&key);
+            http.sessions.end(Some(found.key));
             None
         }
         // It may have lost a permission, and can get it back.
@@ -284,38 +318,23 @@ fn session_ended() -> ApiError {
     problem.with_hint("log in again").into()
 }
 
-fn hashed(secret: &str) -> Key {
-    Sha256::digest(secret.as_bytes()).into()
+fn key_of(cookie: &str, csrf: &[u8]) -> Key {
+    Sha256::new().chain_update(Sha256::digest(cookie)).chain_update(csrf).finalize().into()
 }
 
-/// The secret in the session's cookie.
-fn secret<'a>(headers: &'a HeaderMap, connection: &Extensions) -> Option<&'a str> {
-    COOKIE.find(headers, is_encrypted(connection))
-}
-
-/// The sessions that a browser has, valid or not.
-pub(crate) fn session_keys(headers: &HeaderMap, connection: &Extensions) -> Vec<Key> {
-    secret(headers, connection).map(hashed).into_iter().collect()
+/// The open session of a browser.
+pub(crate) fn current_key(http: &Shared, headers: &HeaderMap, connection: &Extensions) -> Option<Key> {
+    find(http, headers, connection).map(|found| found.key)
 }
 
 /// Whether a browser sends a session cookie, valid or not.
 pub(crate) fn has_session_cookie(headers: &HeaderMap, connection: &Extensions) -> bool {
-    secret(headers, connection).is_some()
+    COOKIE.values(headers, is_encrypted(connection)).next().is_some()
 }
 
-/// Whether a session may write with this request: it needs the CSRF token, in the header or in `field`, and the same
-/// origin.
-pub(crate) fn check_write(found: &ActiveSession, headers: &HeaderMap, field: Option<&str>) -> Result<()> {
-    check_origin(headers)?;
-    let presented =
-        headers.get(routes::CSRF).and_then(|value| value.to_str().ok()).or(field).unwrap_or_default();
-    // Hashed first, so that the comparison time reveals nothing.
-    if Sha256::digest(presented.as_bytes()) != Sha256::digest(found.csrf.as_bytes()) {
-        let detail = format!("a write of a session needs its CSRF token in {}", routes::CSRF);
-        let problem = Problem::new(Code::Forbidden, detail);
-        return Err(problem.with_hint("load the page again and send the form from there").into());
-    }
-    Ok(())
+/// Whether a write comes from a browser.
+pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::ORIGIN) || headers.contains_key(SEC_FETCH_SITE)
 }
 
 /// Whether a request comes from a page of this server. Browsers send one of two headers with every write; other
@@ -341,33 +360,37 @@ pub(crate) fn check_origin(headers: &HeaderMap) -> Result<()> {
     Err(problem.with_hint("open the page here and send its form from there").into())
 }
 
-/// Opens a session for a token and ends the browser's previous one. Returns the cookie.
+/// Opens a session for a token and ends the browser's previous one.
 pub(crate) fn begin_with_token(
     http: &Shared,
     token: TokenId,
     headers: &HeaderMap,
     connection: &Extensions,
-) -> Result<HeaderValue> {
+) -> Result<Secrets> {
     let by = Credential::Token(token);
     caller(&http.core.state(), by, http.core.now())?;
-    Ok(begin(http, by, &session_keys(headers, connection), connection).0)
+    Ok(replace(http, by, current_key(http, headers, connection), connection))
 }
 
 /// Ends the session of a browser. Returns a cookie that deletes its own.
 pub(crate) fn end(http: &Shared, headers: &HeaderMap, connection: &Extensions) -> HeaderValue {
-    http.sessions.end(&session_keys(headers, connection));
+    http.sessions.end(current_key(http, headers, connection));
     cookie("", is_encrypted(connection))
 }
 
-/// Opens a session in place of the browser's previous one. Returns the cookie and the CSRF token.
-fn begin(http: &Shared, by: Credential, previous: &[Key], connection: &Extensions) -> (HeaderValue, String) {
+/// Opens a session in place of the browser's previous one. Both secrets are new, so that a thief of the old ones gains
+/// nothing from a reauthentication.
+fn replace(http: &Shared, by: Credential, previous: Option<Key>, connection: &Extensions) -> Secrets {
     http.sessions.end(previous);
+    begin(http, Session::new(http, by, previous.is_some()), connection)
+}
+
+fn begin(http: &Shared, session: Session, connection: &Extensions) -> Secrets {
     http.logins.opened();
-    let now = http.core.steady();
     let secret = Secret::make(http.core.random());
     let csrf = format!("{:032x}", http.core.random().u128());
-    http.sessions.add(secret.hash(), Session { by, csrf: csrf.clone(), opened: now, used: now }, now);
-    (cookie(secret.reveal(), is_encrypted(connection)), csrf)
+    http.sessions.add(key_of(secret.reveal(), csrf.as_bytes()), session, http.core.steady());
+    Secrets { cookie: cookie(secret.reveal(), is_encrypted(connection)), csrf }
 }
 
 /// Verifies a name and a password and opens a session.
@@ -400,7 +423,12 @@ pub(crate) async fn open(http: &Http, asked: &LoginRequest, parts: &Parts) -> Re
     let role = permissions::to_api(person.role).ok_or_else(session_ended)?;
     let by = Credential::Session { person: id, proof: person.password };
     Attempt::is_of(&parts.extensions, by.owner());
-    let (cookie, csrf) = begin(http, by, &session_keys(&parts.headers, &parts.extensions), &parts.extensions);
+    let previous = current_key(http, &parts.headers, &parts.extensions);
+    // Other clients log in for the one thing that they do, as `holdfast login` does for a token.
+    let is_reauthentication = previous.is_some() || !is_browser(&parts.headers);
+    http.sessions.end(previous);
+    let Secrets { cookie, csrf } =
+        begin(http, Session::new(http, by, is_reauthentication), &parts.extensions);
     let cookies = std::iter::once(cookie).chain(Device::cookie(http, id, &parts.extensions).await).collect();
     let answer = LoginAnswer {
         person: id,
@@ -413,26 +441,24 @@ pub(crate) async fn open(http: &Http, asked: &LoginRequest, parts: &Parts) -> Re
     Ok(NewSession { cookies, answer })
 }
 
-/// Opens a session for an identity that a provider has confirmed, and ends the browser's previous ones. None if no
+/// Opens a session for an identity that a provider has confirmed, and ends the browser's previous one. None if no
 /// user is linked to it.
 pub(crate) fn open_linked(
     http: &Shared,
     identity: &Identity,
-    previous: &[Key],
+    previous: Option<Key>,
     connection: &Extensions,
-) -> Option<(PersonId, HeaderValue)> {
+) -> Option<(PersonId, Secrets)> {
     let state = http.core.state();
     let person = *state.identities.get(identity)?;
     let proof = state.people.get(&person)?.link.as_ref()?.event;
     user_of(&state, person, proof)?;
-    Some((person, begin(http, Credential::Session { person, proof }, previous, connection).0))
+    Some((person, replace(http, Credential::Session { person, proof }, previous, connection)))
 }
 
 /// Ends the session of a request and returns a cookie that deletes its own.
 pub(crate) fn close(http: &Shared, caller: &Caller, parts: &Parts) -> HeaderValue {
-    if let Some(key) = caller.session {
-        http.sessions.0.lock().remove(&key);
-    }
+    http.sessions.end(caller.session);
     cookie("", is_encrypted(&parts.extensions))
 }
 
@@ -454,7 +480,7 @@ mod tests {
 
     fn session(person: u128, used: Timestamp) -> Session {
         let by = Credential::Session { person: PersonId::from_u128(person), proof: EventId::new(1) };
-        Session { by, csrf: "c".into(), opened: NOW, used }
+        Session { by, is_reauthentication: false, opened: NOW, used }
     }
 
     fn bearer(token: u128, used: Timestamp) -> Session {
@@ -518,45 +544,38 @@ mod tests {
 
     #[test]
     fn only_a_page_of_this_server_writes_in_the_name_of_a_session() {
-        let found =
-            ActiveSession { key: key(1), by: Credential::Token(TokenId::from_u128(1)), csrf: "token".into() };
-        let host = ("host", "one.example:7070");
-        let (own, csrf) = (("origin", "http://one.example:7070"), ("holdfast-csrf", "token"));
-        assert!(check_write(&found, &headers(&[host, own, csrf]), None).is_ok());
-        assert!(check_write(&found, &headers(&[host, own]), Some("token")).is_ok(), "in a form");
+        let (host, own) = (("host", "one.example:7070"), ("origin", "http://one.example:7070"));
         let site = ("sec-fetch-site", "same-origin");
-        assert!(check_write(&found, &headers(&[host, site, csrf]), None).is_ok());
-        assert!(
-            check_write(&found, &headers(&[host, site, csrf, ("origin", "null")]), None).is_ok(),
-            "a form"
-        );
+        assert!(check_origin(&headers(&[host, own])).is_ok());
+        assert!(check_origin(&headers(&[host, site])).is_ok());
+        assert!(check_origin(&headers(&[host, site, ("origin", "null")])).is_ok(), "a form");
         for wrong in [
-            vec![host, own],
-            vec![host, own, ("holdfast-csrf", "other")],
-            vec![host, csrf],
-            vec![host, csrf, ("origin", "null")],
-            vec![host, csrf, ("origin", "http://evil.example")],
-            vec![host, csrf, ("origin", "http://one.example:7070.evil.example")],
-            vec![host, csrf, own, ("sec-fetch-site", "cross-site")],
-            vec![host, csrf, ("sec-fetch-site", "same-site")],
-            vec![host, csrf, ("sec-fetch-site", "none")],
-            vec![own, csrf],
+            vec![host],
+            vec![host, ("origin", "null")],
+            vec![host, ("origin", "http://evil.example")],
+            vec![host, ("origin", "http://one.example:15000")],
+            vec![host, ("origin", "http://one.example:7070.evil.example")],
+            vec![host, own, ("sec-fetch-site", "cross-site")],
+            vec![host, ("sec-fetch-site", "same-site")],
+            vec![host, ("sec-fetch-site", "none")],
+            vec![own],
         ] {
-            assert!(check_write(&found, &headers(&wrong), None).is_err(), "{wrong:?}");
+            assert!(check_origin(&headers(&wrong)).is_err(), "{wrong:?}");
         }
     }
 
     #[test]
     fn the_cookie_is_found_among_others_and_kept_from_scripts() {
-        let (mut tls, http) = (Extensions::new(), Extensions::new());
-        tls.insert(Encrypted);
-        let found = |line, connection| secret(&headers(&[("cookie", line)]), connection).map(str::to_owned);
-        assert_eq!(found("a=b; holdfast=hf_x; c=d", &http).as_deref(), Some("hf_x"));
+        let found = |line: &str, encrypted| {
+            let headers = HeaderMap::from_iter([(header::COOKIE, line.parse().expect("a header"))]);
+            COOKIE.values(&headers, encrypted).collect::<Vec<_>>().join(",")
+        };
+        assert_eq!(found("city=Köln; holdfast=hf_x; c=d; holdfast=hf_y", false), "hf_x,hf_y");
         let both = "holdfast=hf_x; __Host-holdfast=hf_y";
-        assert_eq!(found(both, &http).as_deref(), Some("hf_x"));
-        assert_eq!(found(both, &tls).as_deref(), Some("hf_y"));
-        assert_eq!(found("holdfast=hf_x", &tls), None, "anything on this host may have set it");
-        assert_eq!(found("myholdfast=hf_x", &http), None);
+        assert_eq!(found(both, false), "hf_x");
+        assert_eq!(found(both, true), "hf_y");
+        assert_eq!(found("holdfast=hf_x", true), "", "anything on this host may have set it");
+        assert_eq!(found("myholdfast=hf_x; holdfast-device=d", false), "");
         let plain = cookie("hf_x", false);
         assert_eq!(plain, "holdfast=hf_x; Path=/; Max-Age=43200; HttpOnly; SameSite=Strict");
         let secure = cookie("", true);

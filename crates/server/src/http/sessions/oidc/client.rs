@@ -161,6 +161,10 @@ impl Client {
             ("code_challenge", &challenge),
             ("code_challenge_method", "S256"),
         ]);
+        if login.previous.is_some() {
+            // The provider's own session is not enough to log in again (OpenID Connect Core, 3.1.2.1).
+            url.query_pairs_mut().append_pair("prompt", "login");
+        }
         url.into()
     }
 

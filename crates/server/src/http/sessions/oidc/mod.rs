@@ -16,7 +16,7 @@ mod fetch;
 mod id_token;
 mod pending;
 
-use super::{CookieName, devices::Device, providers::Settings};
+use super::{CookieName, Secrets, devices::Device, providers::Settings};
 use crate::{
     audit::{self, AuditedAttempt, Ended, Note},
     http::sessions,
@@ -30,11 +30,10 @@ use domain::{Actor, state::Identity};
 use egress::Policy;
 use pending::{Pending, PendingLogin};
 use std::net::IpAddr;
-use types::{DurationMs, Name, PersonId, limits};
+use types::{DurationMs, Name, PersonId, cookie, limits};
 
 /// Binds a login to its browser. `Lax`: the provider redirects the browser back to this site.
-const COOKIE: CookieName =
-    CookieName { plain: "holdfast-login", secure: "__Host-holdfast-login", same_site: "Lax" };
+const COOKIE: CookieName = CookieName { name: cookie::LOGIN, same_site: "Lax" };
 /// Maximum characters of a provider's text in a message.
 const SHOWN: usize = 200;
 /// Maximum length of the page to continue with: browsers limit cookies to 4 KB.
@@ -99,6 +98,8 @@ pub struct LoggedIn {
     person: PersonId,
     /// For `Set-Cookie` headers; the session's cookie is the first.
     pub cookies: Vec<HeaderValue>,
+    /// The session's CSRF token.
+    pub csrf: String,
     /// The page to continue with.
     pub to: String,
 }
@@ -132,7 +133,7 @@ impl ProviderLogin<'_> {
     async fn redirect(&self, name: &str, to: String) -> Result<Redirect> {
         is_begun_here(self.headers)?;
         let (http, client) = (self.http, self.http.providers.find(name)?);
-        let previous = sessions::session_keys(self.headers, self.connection);
+        let previous = sessions::current_key(http, self.headers, self.connection);
         let device = Device::of(http, self.headers, self.connection).await;
         let now = http.core.steady();
         let metadata = match client.cached_metadata(now) {
@@ -175,7 +176,7 @@ impl ProviderLogin<'_> {
     /// Opens a session for the user that is linked to the identity, which is returned in any case.
     async fn open(&self, name: &str, callback: &Callback, known: &mut Option<Identity>) -> Result<LoggedIn> {
         let (http, client) = (self.http, self.http.providers.find(name)?);
-        let cookie = COOKIE.find(self.headers, http.providers.secure).unwrap_or_default();
+        let cookie = COOKIE.values(self.headers, http.providers.secure).next().unwrap_or_default();
         let Some(login) = http.providers.pending.take(&callback.state, name, cookie, http.core.steady())
         else {
             let detail = format!(
@@ -197,11 +198,11 @@ impl ProviderLogin<'_> {
         let subject = client.subject(http, &callback.code, &login).await?;
         http.logins.forgive(&tried);
         let identity = known.insert(Identity { issuer: client.settings.issuer.clone(), subject });
-        let opened = sessions::open_linked(http, identity, &login.previous, self.connection);
-        let (person, cookie) = opened.ok_or_else(|| unlinked(client, identity))?;
+        let opened = sessions::open_linked(http, identity, login.previous, self.connection);
+        let (person, Secrets { cookie, csrf }) = opened.ok_or_else(|| unlinked(client, identity))?;
         let device = Device::cookie(http, person, self.connection).await;
         let cookies = std::iter::once(cookie).chain(device).collect();
-        Ok(LoggedIn { person, cookies, to: login.to })
+        Ok(LoggedIn { person, cookies, csrf, to: login.to })
     }
 
     /// The query is not recorded: it contains the code.

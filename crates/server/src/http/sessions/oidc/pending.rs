@@ -21,8 +21,8 @@ pub(crate) struct PendingLogin {
     pub(crate) provider: Name,
     /// The device, if a user has logged in there before.
     pub(crate) device: Option<Device>,
-    /// The browser's sessions: it does not send their cookies with the callback.
-    pub(crate) previous: Vec<sessions::Key>,
+    /// The browser's open session: it does not send its secrets with the callback.
+    pub(crate) previous: Option<sessions::Key>,
     /// Must be in the ID token.
     pub(crate) nonce: String,
     /// The PKCE verifier.
@@ -90,7 +90,7 @@ mod tests {
         let login = PendingLogin {
             provider: "corp".parse().expect("a name"),
             device: Some(Device::new(types::PersonId::from_u128(u128::MAX), u128::MAX)),
-            previous: vec![[7; 32]],
+            previous: Some([7; 32]),
             nonce: "n".into(),
             verifier: "v".into(),
             to: "/".into(),
@@ -116,7 +116,7 @@ mod tests {
             assert!(pending.take(state, provider, kept, now).is_none(), "{state} {provider} {now}");
         }
         let taken = pending.take("s", "corp", &kept, NOW).expect("it comes back");
-        assert_eq!((taken.nonce.as_str(), taken.previous), ("n", vec![[7; 32]]));
+        assert_eq!((taken.nonce.as_str(), taken.previous), ("n", Some([7; 32])));
         assert!(pending.take("s", "corp", &kept, NOW).is_none(), "once");
     }
 

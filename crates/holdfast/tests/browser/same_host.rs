@@ -1,0 +1,196 @@
+//! A logged-in browser visits a developer's app on the host name of the console and on a sibling name, by each mode of
+//! route. The app is HAProxy, which answers with all headers that it has received.
+
+use crate::{
+    driver::{At, Browser, SOON},
+    reading::{made, owner},
+};
+use demo::{Authority, Cli, Platform, Programs, Role, wait_for};
+use std::{fs, path::Path, process::Command};
+
+const CONSOLE: &str = "console.corp.test";
+const SIBLING: &str = "shop.corp.test";
+
+const HAPROXY: &str = r#"
+defaults
+    mode http
+    timeout client 10s
+frontend echo
+    bind :::8080 v4v6
+    bind :::8443 v4v6 ssl crt /tls.pem
+    http-after-response set-header set-cookie "%[var(txn.cookie)]; Path=/; Secure" if { var(txn.cookie) -m found }
+    http-request set-var(txn.cookie) url_param(cookie),url_dec
+    http-request return status 200 content-type text/plain lf-string "%[req.hdrs]"
+"#;
+
+struct Fixture {
+    platform: Platform,
+    developer: String,
+    /// The URL of the console.
+    url: String,
+    dir: tempfile::TempDir,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let dir = tempfile::Builder::new().prefix("holdfast-web-").tempdir().expect("a directory");
+        let authority = Authority::new().expect("an authority");
+        authority.write_leaf(&[CONSOLE, SIBLING], dir.path()).expect("a certificate");
+        let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name).display().to_string());
+        let pem = [&cert, &key].map(|path| fs::read_to_string(path).expect("written")).concat();
+        let files = [("/haproxy.cfg", HAPROXY, 0o644), ("/tls.pem", &pem, 0o644)];
+        let image = Programs { programs: &["/usr/sbin/haproxy"], files: &files, ..Programs::default() };
+        image.build(&dir.path().join("image"), "1").expect("an image");
+        let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
+        let mut platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
+        platform.start().expect("server, agent and edge");
+        let upload = platform.cli(&["certs", "upload", "--cert", &cert, "--key", &key]);
+        upload.and_then(Cli::executed).expect("uploaded");
+        let url = platform.url().replace("http://127.0.0.1", &format!("https://{CONSOLE}"));
+        Self { developer: made(&platform, "dev", "developer", "1h"), platform, url, dir }
+    }
+
+    /// Applies the app with an `http`, a `tls` and a `tcp` route. The owner does, since the port can be any.
+    fn apply(&self, http: &str, tls: &str) -> Cli {
+        let (image, tcp) = (self.dir.path().join("image"), self.platform.tcp_port());
+        let manifest = format!(
+            r#"schema = 1
+            app = "echo"
+            image.ref = "oci:{}:1"
+            deploy.stable = "1s"
+            routes = [
+                {{ host = "{http}", process = "web", port = "http" }},
+                {{ mode = "tls", host = "{tls}", process = "web", port = "tls" }},
+                {{ mode = "tcp", listen = {tcp}, process = "web", port = "tls" }},
+            ]
+            [processes.web]
+            memory = "128Mi"
+            command = ["/usr/sbin/haproxy", "-db", "-n", "100", "-f", "/haproxy.cfg"]
+            ports = [{{ name = "http", port = 8080, protocol = "http" }}, {{ name = "tls", port = 8443 }}]"#,
+            image.display()
+        );
+        self.platform.apply(&manifest).expect("it runs")
+    }
+
+    /// Sends a request to the server as the app could. The head and the body of the response.
+    fn replay(&self, headers: &str, method: &str, path: &str) -> String {
+        let mut curl = Command::new("curl");
+        curl.args(["-sik", "--noproxy", "*", "-X", method, "-H", "sec-fetch-site: same-origin"]);
+        for header in headers.lines().filter(|line| !line.starts_with("sec-fetch-site")) {
+            curl.args(["-H", header]);
+        }
+        let output = curl.arg(self.platform.url().replace("http:", "https:") + path).output().expect("curl");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Goes from the console to the app, and tries all that the app has received. Whether that has the cookie.
+    fn visit(&self, browser: &Browser, host: &str, port: u16) -> bool {
+        browser.go(&format!("{}/tokens", self.url));
+        browser.reads("owner in main");
+        let prefix = browser.script("return localStorage.prefix");
+        let csrf = prefix.as_str().and_then(|prefix| prefix.strip_prefix("/s/")).expect("a token");
+        let links = browser.script("return location.href + [...document.links].map((a) => a.href)");
+        assert!(!links.to_string().contains(csrf), "users can share addresses and links: {links}");
+        browser.script(&format!("location.href = 'https://{host}:{port}/'"));
+        browser.reads("user-agent:");
+        let headers = browser.seen().replace("%0D%0A", "\n");
+        let kept = browser.script("return [document.referrer, document.cookie, name, { ...localStorage }]");
+        assert!(!format!("{headers} {kept}").contains(csrf), "{headers} {kept}");
+        for (method, path) in [("GET", "/v1/whoami"), ("POST", "/v1/tokens"), ("POST", "/do/revoke")] {
+            let response = self.replay(&headers, method, path);
+            assert!(response.starts_with("HTTP/1.1 401"), "{method} {path}: {response}");
+        }
+        for (method, path) in [("GET", "/tokens"), ("POST", "/logout")] {
+            let response = self.replay(&headers, method, path);
+            assert!(
+                response.contains("location: /login?") && !response.contains(csrf),
+                "{headers} {response}"
+            );
+        }
+        let has_cookie = headers.contains("__Host-holdfast=");
+        let with_token = self.replay(&format!("{headers}\nholdfast-csrf: {csrf}"), "GET", "/v1/whoami");
+        assert_eq!(
+            with_token.starts_with("HTTP/1.1 200"),
+            has_cookie,
+            "only the token is missing: {with_token}"
+        );
+        has_cookie
+    }
+
+    /// Lets the app on a port set the cookie of a session of its own. The address of a page in that session.
+    fn plant(&self, browser: &Browser, port: u16) -> String {
+        let login = self.platform.url().replace("http:", "https:") + "/login";
+        let mut curl = Command::new("curl");
+        curl.args(["-sik", "--noproxy", "*", "-H", "sec-fetch-site: same-origin", "-d"]);
+        let output = curl.args([format!("token={}", self.developer), login]).output().expect("curl");
+        let response = String::from_utf8_lossy(&output.stdout);
+        let header = |name| response.lines().find_map(|line| line.strip_prefix(name)?.split(';').next());
+        let cookie = header("set-cookie: ").expect("a cookie").replace('=', "%3D");
+        browser.go(&format!("https://{CONSOLE}:{port}/?cookie={cookie}"));
+        format!("{}{}", self.url, header("location: ").expect("a page"))
+    }
+}
+
+#[test]
+fn an_app_on_the_host_of_the_console_gains_nothing() {
+    let mut fixture = Fixture::new();
+    let (edge, tcp) = (fixture.platform.tls_port(), fixture.platform.tcp_port());
+    let flags = [
+        "--ignore-certificate-errors",
+        "--no-proxy-server",
+        "--host-resolver-rules=MAP *.corp.test 127.0.0.1",
+    ];
+    // A new browser for each release: an open connection keeps its mode.
+    let log_in = |fixture: &Fixture| {
+        let browser = Browser::start_with(&At::here(), &flags);
+        browser.log_in(&fixture.url, &owner(&fixture.platform));
+        browser
+    };
+    fixture.apply(CONSOLE, SIBLING).executed().expect("applied");
+    let browser = log_in(&fixture);
+    assert!(!fixture.visit(&browser, SIBLING, edge) && !fixture.visit(&browser, SIBLING, tcp));
+    assert!(!fixture.visit(&browser, CONSOLE, edge), "the edge removes the cookie");
+    fixture.plant(&browser, edge);
+    assert!(fixture.visit(&browser, CONSOLE, tcp), "the session has outlived that");
+
+    // The first page of a session need not be one of the console's.
+    browser.go(&format!("{}/login?to=/none", fixture.url));
+    browser.type_in("#token", &owner(&fixture.platform));
+    browser.click("#with-token");
+    browser.reads("there is no such page");
+    assert!(fixture.visit(&browser, CONSOLE, tcp));
+    browser.go(&fixture.plant(&browser, tcp));
+    browser.reads("Your session has ended");
+    drop(browser);
+
+    fixture.apply(SIBLING, CONSOLE).executed().expect("applied");
+    let browser = log_in(&fixture);
+    assert!(fixture.visit(&browser, CONSOLE, edge) && !fixture.visit(&browser, SIBLING, edge));
+    drop(browser);
+
+    reserve_name(&mut fixture);
+    fixture.platform.stop().expect("an end");
+}
+
+/// Once the server knows its name, the edge closes the route that has it, and no new one gets it.
+fn reserve_name(fixture: &mut Fixture) {
+    fixture.platform.kill_hard(Role::Server);
+    fixture.platform.serve_with(&["--server-name", CONSOLE]);
+    fixture.platform.start_server().expect("a server");
+    let succeeds = |host: &str, port: u16, trust: &[&str]| {
+        let mut curl = Command::new("curl");
+        curl.args(["-sf", "--noproxy", "*", "--connect-to", "::127.0.0.1:"]).args(trust);
+        curl.arg(format!("https://{host}:{port}/login")).output().expect("curl").status.success()
+    };
+    let edge = fixture.platform.tls_port();
+    wait_for("the route to close", SOON, || (!succeeds(CONSOLE, edge, &["-k"])).then_some(()))
+        .expect("closed");
+    assert!(succeeds(SIBLING, edge, &["-k"]));
+    let authority = fixture.platform.data(Role::Server).join("peer/ca.pem").display().to_string();
+    let api = fixture.url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    assert!(succeeds(CONSOLE, api, &["--cacert", &authority]), "the certificate has the name");
+    let routes = fixture.platform.cli(&["routes", "--json"]).and_then(Cli::executed).expect("routes").stdout;
+    assert!(routes.contains("is the name of a Holdfast server"), "{routes}");
+    let refused = fixture.apply(CONSOLE, SIBLING);
+    assert!(refused.code == 2 && refused.stderr.contains("routes[0].host"), "{refused:?}");
+}
