@@ -4,7 +4,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
-use types::Timestamp;
+use holdfast_types::Timestamp;
 
 /// It fits no certificate, which is noticed only after all of the certificate has been read.
 static KEY: LazyLock<String> = LazyLock::new(|| rcgen::KeyPair::generate().expect("a key").serialize_pem());
@@ -12,6 +12,6 @@ static KEY: LazyLock<String> = LazyLock::new(|| rcgen::KeyPair::generate().expec
 fuzz_target!(|der: &[u8]| {
     let chain =
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(der));
-    let refusal = acme::check_upload(&chain, &KEY, Timestamp::ZERO).expect_err("the key is another one");
+    let refusal = holdfast_acme::check_upload(&chain, &KEY, Timestamp::ZERO).expect_err("the key is another one");
     assert!(!refusal.to_string().contains(char::is_control), "{refusal:?}");
 });

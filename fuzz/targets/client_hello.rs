@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use std::sync::Once;
-use types::limits::CLIENT_HELLO;
+use holdfast_types::limits::CLIENT_HELLO;
 
 /// The reader itself, which is private to the edge.
 #[path = "../../crates/edge/src"]

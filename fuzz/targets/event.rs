@@ -1,9 +1,9 @@
 //! A stored event: any bytes are read or refused, and what is read is written as it is read.
 #![no_main]
 
-use domain::codec;
+use holdfast_domain::codec;
 use libfuzzer_sys::fuzz_target;
-use types::{Epoch, EventId};
+use holdfast_types::{Epoch, EventId};
 
 fuzz_target!(|bytes: &[u8]| {
     let (id, epoch) = (EventId::new(1), Epoch::new(1));

@@ -7,12 +7,12 @@ use axum::{
     body::Body,
     http::{Request, header},
 };
-use server::{Core, Images, Options, Secret};
-use domain::{Actor, Envelope, Event, Role, codec};
+use holdfast_server::{Core, Images, Options, Secret};
+use holdfast_domain::{Actor, Envelope, Event, Role, codec};
 use http_body_util::BodyExt as _;
 use libfuzzer_sys::fuzz_target;
-use log::{Batch, Log as _, MemoryLog};
-use rt::{Clock, Random, SimClock, SimRandom};
+use holdfast_log::{Batch, Log as _, MemoryLog};
+use holdfast_rt::{Clock, Random, SimClock, SimRandom};
 use sha2::Digest as _;
 use std::{
     cell::RefCell,
@@ -24,7 +24,7 @@ use std::{
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
-use types::{
+use holdfast_types::{
     ByteSize, Digest, DurationMs, Epoch, EventId, MilliCpu, Name, NodeId, OrgId, RequestId, Timestamp, TokenId, limits,
     plan::{Capacity, NodeRole, PinnedImage},
 };
@@ -90,7 +90,7 @@ struct Route {
 }
 
 fn routes() -> Vec<Route> {
-    let document = serde_json::to_value(server::openapi()).expect("a document");
+    let document = serde_json::to_value(holdfast_server::openapi()).expect("a document");
     let paths = document["paths"].as_object().expect("paths");
     let mut routes = Vec::new();
     for (path, methods) in paths {
@@ -137,7 +137,7 @@ impl World {
             let opened = Core::open(log, Arc::clone(&clock) as Arc<dyn Clock>, random);
             let (core, driver) = opened.expect("a sound log");
             tokio::spawn(driver.run(stop.clone()));
-            server::router(core, Options { images: images(), ..Options::default() })
+            holdfast_server::router(core, Options { images: images(), ..Options::default() })
         });
         Self { runtime, router, clock, random: SimRandom::new(2), stop, routes: routes(), asked: 0 }
     }
@@ -171,10 +171,10 @@ impl World {
         if head.status.is_success() {
             return;
         }
-        let problem: api::Problem = serde_json::from_slice(&answer).unwrap_or_else(|_| panic!("{}", what()));
+        let problem: holdfast_api::Problem = serde_json::from_slice(&answer).unwrap_or_else(|_| panic!("{}", what()));
         assert_eq!(problem.status, head.status.as_u16(), "{}", what());
         // This server has no cluster, and says so.
-        let fault = head.status.is_server_error() && problem.code != api::Code::Unavailable;
+        let fault = head.status.is_server_error() && problem.code != holdfast_api::Code::Unavailable;
         assert!(!fault, "{}", what());
     }
 }

@@ -5,16 +5,16 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use log::{
+use holdfast_log::{
     Kind, Record,
     wal::{self, OpenError, Options, RawEntry, Wal, check_entry},
 };
-use rt::{Disk, SimDisk};
+use holdfast_rt::{Disk, SimDisk};
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
 };
-use types::{EventId, NodeId, Term};
+use holdfast_types::{EventId, NodeId, Term};
 
 const DIR: &str = "/log";
 const NODE: NodeId = NodeId::from_u128(1);

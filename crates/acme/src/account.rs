@@ -8,9 +8,9 @@ use crate::{
     rate::Limit,
 };
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use holdfast_types::certificate::Cause;
 use instant_acme::{Account, AccountCredentials, ExternalAccountKey, NewAccount};
 use serde::{Deserialize, Serialize};
-use types::certificate::Cause;
 
 /// The text of a [`Secret::Account`].
 #[derive(Serialize, Deserialize)]

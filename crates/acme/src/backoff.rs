@@ -1,7 +1,7 @@
 //! What is stored after a try or a suggestion of the CA, and how long to wait. Waits shrink with a certificate's lifetime.
 
 use crate::Wanted;
-use types::{
+use holdfast_types::{
     DurationMs, Timestamp,
     certificate::{Cause, Facts, Failure, Renewal, Suggestion, Try},
     limits,

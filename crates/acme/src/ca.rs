@@ -2,6 +2,7 @@
 
 use crate::{Config, ConfigError, error::Error};
 use bytes::Bytes;
+use holdfast_types::{DurationMs, Timestamp, certificate::Cause, limits};
 use http_body_util::BodyExt;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, header, http::response::Parts};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem, RenewalInfo};
@@ -13,11 +14,10 @@ use std::{
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
-use types::{DurationMs, Timestamp, certificate::Cause, limits};
 
 /// The client for one CA.
 pub(crate) struct Ca {
-    client: egress::Client,
+    client: holdfast_egress::Client,
     url: String,
     pause: DurationMs,
 }
@@ -48,11 +48,12 @@ impl Ca {
         })?;
         let roots = config.ca_file.as_ref().map(|path| {
             let roots = std::fs::read(path).map_err(|error| error.to_string());
-            let roots = roots.and_then(|pem| egress::certificates(&pem));
+            let roots = roots.and_then(|pem| holdfast_egress::certificates(&pem));
             roots.map_err(|why| ConfigError(format!("--acme-ca-file {}: {why}", path.display())))
         });
-        let policy = egress::Policy::new(Vec::new()).naming(&url);
-        let client = egress::Client::new(policy, |builder| builder.timeout(limits::ACME_REQUEST.into()));
+        let policy = holdfast_egress::Policy::new(Vec::new()).naming(&url);
+        let client =
+            holdfast_egress::Client::new(policy, |builder| builder.timeout(limits::ACME_REQUEST.into()));
         let client = client.trusting(roots.transpose()?.unwrap_or_default()).with_proxies();
         Ok(Self { client, url: config.directory.clone(), pause: config.pause })
     }
@@ -113,8 +114,8 @@ impl Ca {
 
     async fn send_once(&self, request: &Request<Bytes>) -> Result<(Parts, Bytes), Error> {
         let away = |error: &dyn std::error::Error| {
-            let why = egress::whole(error);
-            let cure = if why.contains(egress::UNTRUSTED) {
+            let why = holdfast_egress::whole(error);
+            let cure = if why.contains(holdfast_egress::UNTRUSTED) {
                 "; if that is your CA, pass its root as --acme-ca-file"
             } else {
                 ""
@@ -149,7 +150,7 @@ impl Ca {
 /// Whether the same request may succeed in a moment.
 pub(crate) fn is_passing(error: &Error) -> bool {
     let is_soon = error.retry_after.is_none_or(|wait| wait <= limits::ACME_PAUSE_MAX);
-    error.cause == Cause::Unavailable && is_soon && !error.message.contains(egress::UNTRUSTED)
+    error.cause == Cause::Unavailable && is_soon && !error.message.contains(holdfast_egress::UNTRUSTED)
 }
 
 fn refusal(head: &Parts, body: &[u8]) -> Option<Error> {
@@ -221,7 +222,9 @@ macro_rules! with_nonces {
         let mut calls = 1;
         loop {
             match $call.map_err($crate::error::Error::from) {
-                Err(error) if error.is("badNonce") && calls < types::limits::ACME_SENDS => calls += 1,
+                Err(error) if error.is("badNonce") && calls < holdfast_types::limits::ACME_SENDS => {
+                    calls += 1
+                }
                 result => break result,
             }
         }

@@ -1,7 +1,7 @@
 //! The server's flags for ACME.
 
+use holdfast_types::{DurationMs, limits};
 use std::{net::SocketAddr, path::PathBuf};
-use types::{DurationMs, limits};
 
 /// The default directory.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";

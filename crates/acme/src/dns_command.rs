@@ -10,6 +10,7 @@
 //! server's user and environment. The end of its standard error is shown with a failure, so it must print no secrets.
 
 use crate::error::Error;
+use holdfast_types::{DurationMs, certificate::Cause, limits};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{path::Path, process::Stdio, time::Duration};
 use tokio::{
@@ -17,7 +18,6 @@ use tokio::{
     process::{ChildStderr, Command},
     time::timeout,
 };
-use types::{DurationMs, certificate::Cause, limits};
 
 /// How long standard error is read after the program has ended. A child of it may keep the pipe open.
 const LAST_WORDS: Duration = Duration::from_millis(200);

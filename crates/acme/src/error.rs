@@ -1,7 +1,7 @@
 //! Why a try ends without a certificate.
 
 use crate::HostError;
-use types::{
+use holdfast_types::{
     DurationMs,
     certificate::{Cause, Failure},
     limits,

@@ -1,12 +1,12 @@
 //! What an [`Issuer`](crate::Issuer) needs from the server that runs it.
 
 use crate::Certificate;
-use std::net::IpAddr;
-use types::{
+use holdfast_types::{
     HostName, HostPattern, Timestamp,
     certificate::{Facts, Ledger, Renewal},
     plan::Challenge,
 };
+use std::net::IpAddr;
 
 /// Storage, edges and time.
 ///

@@ -10,14 +10,14 @@ use crate::{
     schedule::{Job, Memory, View},
 };
 use futures_util::FutureExt;
-use parking_lot::Mutex;
-use std::{convert::Infallible, os::unix::fs::PermissionsExt, panic::AssertUnwindSafe, sync::Arc};
-use tokio::task::JoinSet;
-use types::{
+use holdfast_types::{
     HostPattern, Timestamp,
     certificate::{Cause, Ledger, Renewal, Validation},
     limits,
 };
+use parking_lot::Mutex;
+use std::{convert::Infallible, os::unix::fs::PermissionsExt, panic::AssertUnwindSafe, sync::Arc};
+use tokio::task::JoinSet;
 
 /// Orders and renews certificates. Cheap to clone.
 #[derive(Clone)]

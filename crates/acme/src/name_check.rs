@@ -6,6 +6,12 @@
 
 use crate::{Edges, Host, error::Error, issuer::Shared, resolve};
 use futures_util::future::join_all;
+use holdfast_types::{
+    HostName,
+    certificate::{Cause, Validation},
+    limits,
+    plan::Challenge,
+};
 use reqwest::redirect::Policy;
 use rustls::{
     ClientConfig, DigitallySignedStruct, SignatureScheme,
@@ -19,12 +25,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 use tokio::{net::TcpStream, time::timeout};
-use types::{
-    HostName,
-    certificate::{Cause, Validation},
-    limits,
-    plan::Challenge,
-};
 
 /// What is at an address, the most telling first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,8 +94,8 @@ pub(crate) fn judge(
     let (ours, silent) = (those(&[Found::Edge, Found::EdgeByTls]), those(&[Found::Silence]));
     // NAT explains silence only at a public address, and only if the edges have no other.
     let is_elsewhere = |address: &IpAddr| {
-        egress::is_inside(*address)
-            || known.iter().any(|own| !egress::is_inside(*own) && own.is_ipv4() == address.is_ipv4())
+        holdfast_egress::is_inside(*address)
+            || known.iter().any(|own| !holdfast_egress::is_inside(*own) && own.is_ipv4() == address.is_ipv4())
     };
     let is_nowhere = ours.is_empty() && silent.iter().all(is_elsewhere);
     if is_nowhere || !those(&[Found::Other]).is_empty() {

@@ -17,6 +17,12 @@ use crate::{
     rate::{self, Limit},
     read,
 };
+use holdfast_types::{
+    Timestamp,
+    certificate::{Cause, Validation},
+    limits,
+    plan::Challenge,
+};
 use instant_acme::{
     Account, AuthorizationHandle, AuthorizationStatus, Authorizations, CertificateIdentifier,
     ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
@@ -25,12 +31,6 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{
-    Timestamp,
-    certificate::{Cause, Validation},
-    limits,
-    plan::Challenge,
-};
 
 /// The text of a [`Secret::Order`].
 #[derive(Clone, Serialize, Deserialize)]

@@ -4,7 +4,7 @@
 //! server did not record and for the difference between the CA's clock and ours.
 
 use crate::Config;
-use types::{DurationMs, HostPattern, Timestamp, certificate::Ledger};
+use holdfast_types::{DurationMs, HostPattern, Timestamp, certificate::Ledger};
 
 const HOUR: u64 = 3_600_000;
 

@@ -1,13 +1,13 @@
 //! Reading a certificate and its key.
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+use holdfast_types::{Digest, HostPattern, Timestamp, certificate::Facts, limits, plan::CertifiedKey};
 use rustls::{
     InconsistentKeys,
     crypto::ring::sign::any_supported_type,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use sha2::{Digest as _, Sha256};
-use types::{Digest, HostPattern, Timestamp, certificate::Facts, limits, plan::CertifiedKey};
 use x509_parser::prelude::{ASN1Time, GeneralName, ParsedExtension, X509Certificate, X509Name};
 
 /// Characters of an issuer's name that are kept.

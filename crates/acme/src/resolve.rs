@@ -1,9 +1,9 @@
 //! The addresses of a name, from the system's resolver or from one DNS server.
 
+use holdfast_types::{HostName, limits};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, rdata::RData};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::{net::UdpSocket, time::timeout};
-use types::{HostName, limits};
 
 /// What glibc and musl say for a name without addresses. The standard library does not show the error's number.
 const NO_ADDRESS: [&str; 4] = ["not known", "No address", "does not resolve", "no usable address"];

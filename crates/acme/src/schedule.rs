@@ -7,12 +7,12 @@ use crate::{
     Config, Edges, Wanted, backoff,
     rate::{Limit, retry_after_entry},
 };
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     Digest, DurationMs, HostPattern, Timestamp,
     certificate::{Cause, Failure, Ledger},
     limits,
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Top-level domains for which no public CA issues (RFC 2606, RFC 6762, RFC 8375, and ICANN's `.internal`).
 const RESERVED: [&str; 7] = ["test", "example", "localhost", "invalid", "internal", "local", "arpa"];
@@ -139,7 +139,8 @@ impl<'a> View<'a> {
             last.directory != *directory || (is_curable && last.at < self.memory.started)
         });
         if is_void {
-            return types::certificate::Renewal { retry_at: Timestamp::ZERO, ..renewal.clone() }.due(present);
+            return holdfast_types::certificate::Renewal { retry_at: Timestamp::ZERO, ..renewal.clone() }
+                .due(present);
         }
         renewal.due(present)
     }
@@ -240,7 +241,7 @@ impl Memory {
 mod tests {
     use super::*;
     use crate::LETS_ENCRYPT;
-    use types::certificate::{Facts, Renewal};
+    use holdfast_types::certificate::{Facts, Renewal};
 
     const DAY: u64 = 86_400_000;
     const NOW: Timestamp = Timestamp::from_ms(1000 * DAY);

@@ -5,15 +5,15 @@
 //! directory, so that several agents on one machine do not interfere.
 
 use crate::logs::Receiver;
+use holdfast_oci::Registries;
+use holdfast_types::{InstanceId, NodeId, plan::Capacity};
 use ipnet::Ipv4Net;
-use oci::Registries;
 use sha2::{Digest as _, Sha256};
 use std::{
     io,
     net::{Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
 };
-use types::{InstanceId, NodeId, plan::Capacity};
 
 /// Settings of one agent.
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ impl AgentPaths {
     /// The paths of the agent with this absolute data directory.
     pub(crate) fn new(data: &Path) -> Self {
         let digest = Sha256::digest(data.as_os_str().as_encoded_bytes());
-        let id = types::hex::encode(&digest[..6]);
+        let id = holdfast_types::hex::encode(&digest[..6]);
         Self {
             lock: data.join("agent.lock"),
             images: data.join("images"),
@@ -97,7 +97,7 @@ impl AgentPaths {
             one_offs: data.join("one-offs"),
             config: data.join("config"),
             volumes: data.join("volumes"),
-            pool: data.join(pool::DIRECTORY),
+            pool: data.join(holdfast_pool::DIRECTORY),
             instance_range: data.join("instance-range"),
             runtime: Path::new("/run/holdfast").join(&id).join("runc"),
             name: format!("holdfast-{id}"),

@@ -1,16 +1,16 @@
 //! The agent's connection to the control plane. Instances do not depend on it: requests are repeated until they succeed.
 
-use api::{ClientError, LeaseAnswer, NodeMessage, NodeRegistry, NodeSecrets};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
-use std::{collections::BTreeMap, sync::Arc};
-use types::{
+use holdfast_api::{ClientError, LeaseAnswer, NodeMessage, NodeRegistry, NodeSecrets};
+use holdfast_types::{
     EnvId, InstanceId, Name, NamespacePath, VolumeId,
     history::Held,
     plan::{Lease, Transition},
     volume::{BackupStore, VolumeReport},
 };
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The requests of an agent to its control plane. Tests implement it without a server.
 #[async_trait]
@@ -43,7 +43,7 @@ pub trait ControlLink: Send + Sync + 'static {
     async fn answer_logs(&self, request: u64, text: BoxStream<'static, Bytes>) -> Result<(), ClientError>;
 
     /// The client for copies into and out of volumes; none if there are no servers.
-    fn copies(&self) -> Option<api::NodeClient> {
+    fn copies(&self) -> Option<holdfast_api::NodeClient> {
         None
     }
 
@@ -51,11 +51,11 @@ pub trait ControlLink: Send + Sync + 'static {
     fn servers(&self) -> Vec<String>;
 
     /// The servers of the configuration in this namespace.
-    fn config(&self, org: &Name, namespace: &NamespacePath) -> Vec<Arc<dyn client::Server>>;
+    fn config(&self, org: &Name, namespace: &NamespacePath) -> Vec<Arc<dyn holdfast_client::Server>>;
 }
 
 #[async_trait]
-impl ControlLink for api::NodeClient {
+impl ControlLink for holdfast_api::NodeClient {
     async fn stream(
         &self,
         held: Held,
@@ -91,7 +91,7 @@ impl ControlLink for api::NodeClient {
         Self::answer_logs(self, request, text).await
     }
 
-    fn copies(&self) -> Option<api::NodeClient> {
+    fn copies(&self) -> Option<holdfast_api::NodeClient> {
         Some(self.clone())
     }
 
@@ -99,7 +99,7 @@ impl ControlLink for api::NodeClient {
         Self::servers(self)
     }
 
-    fn config(&self, org: &Name, namespace: &NamespacePath) -> Vec<Arc<dyn client::Server>> {
+    fn config(&self, org: &Name, namespace: &NamespacePath) -> Vec<Arc<dyn holdfast_client::Server>> {
         vec![Arc::new(ConfigServer { client: self.clone(), org: org.clone(), namespace: namespace.clone() })]
     }
 }
@@ -107,26 +107,32 @@ impl ControlLink for api::NodeClient {
 /// The configuration of a namespace, read with the credentials of this node.
 #[derive(Debug)]
 struct ConfigServer {
-    client: api::NodeClient,
+    client: holdfast_api::NodeClient,
     org: Name,
     namespace: NamespacePath,
 }
 
 #[async_trait]
-impl client::Server for ConfigServer {
+impl holdfast_client::Server for ConfigServer {
     fn name(&self) -> String {
         self.client.server()
     }
 
-    async fn page(&self, query: &api::WatchQuery) -> Result<api::ConfigNewsPage, api::ClientError> {
+    async fn page(
+        &self,
+        query: &holdfast_api::WatchQuery,
+    ) -> Result<holdfast_api::ConfigNewsPage, holdfast_api::ClientError> {
         self.client.config_news(&[&self.org, &self.namespace], query).await
     }
 
-    async fn stream(&self, query: &api::WatchQuery) -> Result<client::News, api::ClientError> {
+    async fn stream(
+        &self,
+        query: &holdfast_api::WatchQuery,
+    ) -> Result<holdfast_client::News, holdfast_api::ClientError> {
         Ok(self.client.config_stream(&[&self.org, &self.namespace], query).await?.boxed())
     }
 
-    async fn say(&self, word: &api::ClientWord) -> Result<(), api::ClientError> {
+    async fn say(&self, word: &holdfast_api::ClientWord) -> Result<(), holdfast_api::ClientError> {
         self.client.say_config(&[&self.org, &self.namespace], word).await.map(drop)
     }
 }

@@ -1,10 +1,10 @@
 //! Plans and specifications for tests of this crate.
 
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, EnvId, Generation, InstanceId, MilliCpu, NodeId,
     plan::{Defaults, Desired, InstancePlan, InstanceSpec, NodePlan, PinnedImage},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const NODE: NodeId = NodeId::from_u128(77);
 
@@ -54,7 +54,7 @@ pub(crate) fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
     NodePlan {
         node: NODE,
         cluster: "test".into(),
-        epoch: types::Epoch::new(1),
+        epoch: holdfast_types::Epoch::new(1),
         generation: Generation::new(generation),
         adoption: None,
         instances: numbers.iter().map(planned).collect(),

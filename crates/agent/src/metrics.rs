@@ -1,7 +1,8 @@
 //! Metrics on a loopback port, in the Prometheus text format. Read-only, bounded, optional.
 
 use crate::{dns, host::disk_pressure::Space, image::Pulls, instance::supervisor::Counts, logs::Delivery};
-use rt::{Backoff, Clock, SystemClock, metrics::Page};
+use holdfast_rt::{Backoff, Clock, SystemClock, metrics::Page};
+use holdfast_types::{ByteSize, Timestamp, volume::Condition};
 use std::{
     net::SocketAddr,
     sync::{
@@ -11,7 +12,6 @@ use std::{
     time::Duration,
 };
 use tokio::net::TcpListener;
-use types::{ByteSize, Timestamp, volume::Condition};
 
 /// What is shown besides the counters.
 #[derive(Clone, Debug, Default)]
@@ -164,6 +164,6 @@ impl Metrics {
                 tracing::info!(address = %self.address, "metrics are served now");
             }
         };
-        rt::metrics::serve(listener, text).await;
+        holdfast_rt::metrics::serve(listener, text).await;
     }
 }

@@ -1,12 +1,13 @@
 //! The image store with a real registry that is killed, with layouts, with small disks,
 //! and with the files that a crash may leave.
 
-#[path = "../../oci/tests/kit/mod.rs"]
-mod kit;
-
-use egress::Policy;
 use holdfast_agent::image::{Evict, ImageError, ImageErrorKind, ImageStore, UnpackedImage};
-use kit::{Answer, Fake, Layer, Layout, Registry, digest};
+use holdfast_egress::Policy;
+use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, digest};
+use holdfast_types::{
+    Digest,
+    plan::{PinnedImage, Reason},
+};
 use std::{
     collections::BTreeSet,
     fs,
@@ -19,10 +20,6 @@ use std::{
     time::Duration,
 };
 use tokio::task::JoinHandle;
-use types::{
-    Digest,
-    plan::{PinnedImage, Reason},
-};
 
 struct Bench {
     dir: tempfile::TempDir,

@@ -1,9 +1,9 @@
 //! Routes of apps: how connections reach their instances.
 
 use crate::pagination::{Cell, Column, Listed};
+use holdfast_types::{HostPattern, InstanceId, Name, PathPrefix, RouteId, manifest::RouteMode};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use types::{HostPattern, InstanceId, Name, PathPrefix, RouteId, manifest::RouteMode};
 use utoipa::ToSchema;
 
 /// A route.

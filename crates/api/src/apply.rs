@@ -1,13 +1,13 @@
 //! Manifests: what an apply would change, and the receipt of every write.
 
 use crate::{Client, ClientError, Outcome, routes};
-use reqwest::Method;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-use types::{
+use holdfast_types::{
     AppId, ChangeId, DeployId, Digest, EnvId, EventId, Name, NamespaceId, NodeId, ReleaseId, RequestId,
     TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
 };
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use utoipa::ToSchema;
 
 /// Apply a manifest to an environment. With `?plan=true` nothing is written.

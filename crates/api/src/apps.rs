@@ -1,8 +1,8 @@
 //! Apps.
 
 use crate::pagination::{Cell, Column, Listed};
+use holdfast_types::{AppId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{AppId, Name, Timestamp};
 use utoipa::ToSchema;
 
 /// An app.

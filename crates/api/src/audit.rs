@@ -2,8 +2,8 @@
 
 use crate::{Client, ClientError, Outcome, routes};
 use futures_util::{Stream, StreamExt};
+use holdfast_types::{Epoch, EventId, NodeId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{Epoch, EventId, NodeId, RequestId, Timestamp};
 use utoipa::ToSchema;
 
 /// The type of an audit row.

@@ -1,7 +1,7 @@
 //! Automatic backups.
 
+use holdfast_types::{EventId, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{EventId, Timestamp};
 use utoipa::ToSchema;
 
 /// The status of backups, from the log and from the member that makes them. Unknown fields are absent.

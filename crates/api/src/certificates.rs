@@ -5,9 +5,9 @@ use crate::{
     pagination::{Cell, Column, Listed},
     routes,
 };
+use holdfast_types::{Digest, HostPattern, Timestamp, plan::CertifiedKey};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
-use types::{Digest, HostPattern, Timestamp, plan::CertifiedKey};
 use utoipa::ToSchema;
 
 /// Upload a certificate. It is served for the hosts of the org that it covers.
@@ -101,7 +101,7 @@ pub struct NodeCertificates {
 }
 
 impl NodeClient {
-    /// The certificates with these fingerprints, at most [`types::limits::CERTIFICATES_FETCHED`]. Those that the
+    /// The certificates with these fingerprints, at most [`holdfast_types::limits::CERTIFICATES_FETCHED`]. Those that the
     /// current plan of this edge does not name are left out.
     ///
     /// # Errors

@@ -4,8 +4,8 @@ use crate::{
     SecretText,
     pagination::{Cell, Column, Listed},
 };
+use holdfast_types::{EventId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{EventId, Name, Timestamp};
 use utoipa::ToSchema;
 
 /// The format of a channel's messages.

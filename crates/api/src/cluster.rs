@@ -1,11 +1,11 @@
 //! The cluster: its members, their replication progress, and operations on it.
 
 use crate::{BackupStatus, Outcome};
-use serde::{Deserialize, Serialize};
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, Epoch, EventId, Index, InstanceId, Name, NodeId, Term, Timestamp, history::Held,
     plan::NodeRole,
 };
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The failover mode: which members may become leader without an operator.

@@ -7,6 +7,7 @@
 use crate::{Client, ClientError, NodeClient, client::Wire, operation::PathParams, routes};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
+use holdfast_types::{VolumeId, limits};
 use reqwest::{Method, RequestBuilder};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -16,7 +17,6 @@ use std::{
     pin::pin,
 };
 use tokio::{sync::mpsc, time::timeout};
-use types::{VolumeId, limits};
 
 /// The media type of frames.
 pub const MEDIA: &str = "application/octet-stream";

@@ -1,11 +1,11 @@
 //! Releases and deploys.
 
 use crate::pagination::{Cell, Column, Listed};
-use serde::{Deserialize, Serialize};
-use types::{
+use holdfast_types::{
     DeployId, DurationMs, InstanceId, Name, ReleaseId, Timestamp,
     plan::{PinnedImage, Reason},
 };
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// A release.

@@ -5,10 +5,10 @@
 
 use crate::{ChangeRow, ChangeStage, ChangeView, PutBody, ThreeWayRow, ValueBody, ValueRow, diff};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_types::{ConfigKey, Name, ValueKind};
 use serde_json::Value as Json;
 use sha2::{Digest as _, Sha256};
 use std::borrow::Cow;
-use types::{ConfigKey, Name, ValueKind};
 
 /// The maximum length of a value in a table or in a one-line difference.
 const SHOWN: usize = 60;
@@ -356,7 +356,7 @@ mod tests {
             json!({ "key": key, "kind": kind, "value": value, "from": from, "version": 1, "release": 1, "event": 5 })
         };
         let told = |stage: &str, proposed: &str, inherited: Json| {
-            let change = json!({ "id": types::ChangeId::from_u128(1), "namespace": "shop/prod", "title": "less",
+            let change = json!({ "id": holdfast_types::ChangeId::from_u128(1), "namespace": "shop/prod", "title": "less",
                 "author": { "id": "tok_1", "name": "ann" }, "stage": stage, "revision": 1, "keys": 1, "approvals": 0,
                 "needed": 1, "drafted": 1, "changed": 2, "event": 9 });
             let own = row(json!("one\ntwo\n"), "shop/prod");

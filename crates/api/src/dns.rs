@@ -1,12 +1,12 @@
 //! The host names of routes and the addresses of edges: what DNS should say, and whether it does.
 
+use holdfast_types::{HostName, HostPattern, Name, limits};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
 };
 use tokio::{net::TcpStream, time::timeout};
-use types::{HostName, HostPattern, Name, limits};
 use utoipa::ToSchema;
 
 /// The names of an org and the edges that serve them.

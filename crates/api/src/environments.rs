@@ -4,8 +4,8 @@ use crate::{
     DeployRow, DeployState, ReleaseRow, RouteRow,
     pagination::{Cell, Column, Listed},
 };
+use holdfast_types::{EnvId, EventId, Name};
 use serde::{Deserialize, Serialize};
-use types::{EnvId, EventId, Name};
 use utoipa::ToSchema;
 
 /// An environment in a list.
@@ -105,7 +105,7 @@ pub struct PlacementRow {
     /// The node.
     pub node: Name,
     /// The instances of the process on the node.
-    pub instances: Vec<types::InstanceId>,
+    pub instances: Vec<holdfast_types::InstanceId>,
     /// How the node matches the rules of the process, and why it can or cannot take another instance.
     pub why: String,
 }

@@ -2,8 +2,8 @@
 
 use crate::{Client, ClientError, routes};
 use futures_util::{Stream, StreamExt};
+use holdfast_types::{Epoch, EventId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{Epoch, EventId, RequestId, Timestamp};
 use utoipa::ToSchema;
 
 /// Paging for events.

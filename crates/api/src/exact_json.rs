@@ -3,16 +3,16 @@
 //! Parsers round integers of more than 64 bits. Here such a number becomes text with a marker, so that the caller can
 //! reject the value and name it.
 
+use holdfast_types::long_numbers;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use types::long_numbers;
 
 /// The marker before a number, as text and as written in JSON.
 const MARK: (&str, &str) =
     ("\u{0}a whole number of more than 64 bits: ", "\\u0000a whole number of more than 64 bits: ");
 
 /// Why a value with such a number is rejected.
-pub const LOST: &str = types::LONG_NUMBER;
+pub const LOST: &str = holdfast_types::LONG_NUMBER;
 
 /// Parses JSON.
 ///

@@ -1,8 +1,8 @@
 //! Images on nodes.
 
 use crate::pagination::{Cell, Column, Listed};
+use holdfast_types::{ByteSize, Digest, Name, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{ByteSize, Digest, Name, Timestamp};
 use utoipa::ToSchema;
 
 /// The disk usage of images on a node.

@@ -1,9 +1,9 @@
 //! Instances.
 
 use crate::pagination::{Cell, Column, Listed};
+use holdfast_types::{InstanceId, Name, Timestamp, plan::Reason};
 use serde::{Deserialize, Serialize};
 use std::net::Ipv6Addr;
-use types::{InstanceId, Name, Timestamp, plan::Reason};
 use utoipa::ToSchema;
 
 /// An instance.

@@ -7,10 +7,10 @@ use crate::{Client, ClientError, SseParser, operation::PathParams, routes};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use holdfast_types::{EnvId, InstanceId, Name, NodeId, Timestamp};
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use types::{EnvId, InstanceId, Name, NodeId, Timestamp};
 use utoipa::ToSchema;
 
 /// Where a line comes from.

@@ -8,15 +8,15 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use reqwest::{Method, RequestBuilder};
-use std::sync::Arc;
-use tokio::sync::watch;
-use types::{
+use holdfast_types::{
     EnvId, RequestId,
     history::Held,
     limits,
     plan::{EdgePlan, Lease, NodePlan, Transition},
 };
+use reqwest::{Method, RequestBuilder};
+use std::sync::Arc;
+use tokio::sync::watch;
 
 /// A node's client. Clones use the same server.
 #[derive(Clone, Debug)]

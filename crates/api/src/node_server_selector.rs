@@ -11,11 +11,11 @@
 //! - there are no extra retries: a node contacts servers at the pace of its leases.
 
 use crate::{ClientError, LeaseAnswer, ServerAddress, client::Wire, routes};
+use holdfast_types::limits;
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
-use types::limits;
 
 /// The servers that a node knows.
 #[derive(Debug)]
@@ -213,11 +213,11 @@ impl Servers {
 mod tests {
     use super::*;
     use crate::{Code, Problem, local_socket};
+    use holdfast_types::{Generation, Timestamp};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::{TcpListener, UnixListener},
     };
-    use types::{Generation, Timestamp};
 
     const ONE: &str = "http://127.0.0.1:1";
     const TWO: &str = "http://127.0.0.1:2";
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn a_lost_renewal_is_repeated_at_the_same_age_of_the_lease_after_any_pause() {
         for (named, pause) in [(None, 2), (Some(3), 3), (Some(5), 5), (Some(3600), 5)] {
-            let renew_in = named.map(types::DurationMs::from_secs);
+            let renew_in = named.map(holdfast_types::DurationMs::from_secs);
             let answer = LeaseAnswer { renew_in, ..renewed(&[]).expect("an answer") };
             assert_eq!(answer.pause(), Duration::from_secs(pause));
             assert_eq!(answer.pause() + timeout_after(answer.pause()), Duration::from_secs(7));

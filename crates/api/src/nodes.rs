@@ -7,16 +7,16 @@ use crate::{
     LogsAsk,
     pagination::{Cell, Column, Listed},
 };
-use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::Ipv6Addr,
-};
-use types::{
+use holdfast_types::{
     DurationMs, Epoch, EventId, Generation, InstanceId, Labels, Name, NodeId, Timestamp,
     history::Held,
     limits,
     plan::{Capacity, NodePlan, NodeRole, Reason, Transition},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv6Addr,
 };
 use utoipa::ToSchema;
 
@@ -146,7 +146,7 @@ pub struct EnrolRequest {
     /// The networks that the host uses, each with its interface. The cluster's ranges must not overlap with them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<BTreeMap<String, String>>)]
-    pub host_networks: Option<BTreeMap<types::network::IpPrefix, String>>,
+    pub host_networks: Option<BTreeMap<holdfast_types::network::IpPrefix, String>>,
     /// The credential that the node has made for itself: `hf_` and 64 random hexadecimal digits. With it, an enrolment
     /// whose answer was lost can be repeated. By default the server makes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -229,7 +229,7 @@ pub struct LeaseAnswer {
     pub reserved: Option<BTreeSet<u16>>,
     /// Host names of servers, which edges must not serve. Absent for agents, and from older servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub server_names: Option<BTreeSet<types::HostName>>,
+    pub server_names: Option<BTreeSet<holdfast_types::HostName>>,
     /// When to renew next, unless something changes. Absent in small clusters, and from older servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renew_in: Option<DurationMs>,
@@ -309,7 +309,7 @@ impl Listed for NodeRow {
         ("Edge has", |node, _| Cell::maybe(node.edge_acknowledged)),
         ("Pressure", |node, _| Cell::maybe(node.pressure)),
         ("Labels", |node, _| {
-            Cell::maybe(Some(types::labels_text(&node.labels)).filter(|text| !text.is_empty()))
+            Cell::maybe(Some(holdfast_types::labels_text(&node.labels)).filter(|text| !text.is_empty()))
         }),
         ("Id", |node, _| Cell::id(node.id)),
     ];

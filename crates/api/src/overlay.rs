@@ -1,13 +1,13 @@
 //! The overlay network: what nodes report about their tunnels.
 
 use crate::{ClientError, NodeClient, NodeStreamQuery, routes};
-use reqwest::Method;
-use serde::{Deserialize, Serialize};
-use std::time::Duration;
-use types::{
+use holdfast_types::{
     Name, limits,
     overlay::{Announcement, OverlayPlan},
 };
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
 use utoipa::ToSchema;
 
 /// The tunnel from a node to one peer, as that node measures it.

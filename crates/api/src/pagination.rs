@@ -1,8 +1,8 @@
 //! Lists: their pages, and the columns that people see.
 
+use holdfast_types::{EventId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
-use types::{EventId, Name, Timestamp};
 use utoipa::ToSchema;
 
 /// One page of a list.

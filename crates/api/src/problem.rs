@@ -3,9 +3,9 @@
 //! A code is a promise: scripts branch on it, so its word, status and exit code never change, and
 //! each has a page under `docs/errors/`. What differs from case to case is in `detail` and `hint`.
 
+use holdfast_types::RequestId;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
-use types::RequestId;
 use utoipa::{
     ToSchema,
     openapi::{ObjectBuilder, RefOr, Schema, Type},

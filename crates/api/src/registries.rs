@@ -5,9 +5,9 @@ use crate::{
     pagination::{Cell, Column, Listed},
     routes,
 };
+use holdfast_types::{EnvId, Timestamp, registry::Credential};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
-use types::{EnvId, Timestamp, registry::Credential};
 use utoipa::ToSchema;
 
 /// An org's login for all images from a registry.

@@ -1,8 +1,8 @@
 //! The outcome of requests.
 
 use crate::{AuditRow, Code, Outcome};
+use holdfast_types::{EventId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{EventId, RequestId, Timestamp};
 use utoipa::ToSchema;
 
 /// The state of a request.

@@ -1,12 +1,12 @@
 //! The secrets of an environment. Users can read a value only with a reveal request.
 
 use crate::pagination::{Cell, Column, Listed};
+use holdfast_types::{DeployId, EnvId, InstanceId, Name, SecretKey, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
-use types::{DeployId, EnvId, InstanceId, Name, SecretKey, Timestamp};
 use utoipa::ToSchema;
 
 /// A secret value. It is redacted in debug output.
@@ -239,7 +239,7 @@ mod tests {
         let row = |names: &[&str], set: &[&str], back_to| SecretsVersionRow {
             version: 1,
             by: String::new(),
-            at: types::Timestamp::from_ms(0),
+            at: holdfast_types::Timestamp::from_ms(0),
             names: keys(names),
             set: keys(set),
             back_to,

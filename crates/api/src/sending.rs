@@ -13,8 +13,8 @@
 
 use crate::{Client, ClientError, Code, Outcome, Problem, RequestState, RequestVerdict, routes};
 use futures_util::future::select_all;
+use holdfast_types::{RequestId, limits};
 use std::{net::SocketAddr, time::Duration};
-use types::{RequestId, limits};
 
 /// A write, and the servers that may know its outcome.
 #[derive(Clone, Copy, Debug)]

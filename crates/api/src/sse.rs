@@ -3,7 +3,7 @@
 //! Accepts bytes in pieces of any size and returns complete messages. Comments are dropped; they only keep the
 //! connection alive. `retry` is ignored.
 
-use types::limits;
+use holdfast_types::limits;
 
 /// One message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

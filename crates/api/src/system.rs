@@ -4,8 +4,8 @@ use crate::{
     Outcome, TokenRole,
     pagination::{Cell, Column, Listed},
 };
+use holdfast_types::{Epoch, EventId, Name, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
-use types::{Epoch, EventId, Name, Timestamp, TokenId};
 use utoipa::ToSchema;
 
 /// A read view: a fold over the log.

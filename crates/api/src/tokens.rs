@@ -1,9 +1,9 @@
 //! Tokens, and the roles that they have.
 
 use crate::pagination::{Cell, Column, Listed};
+use holdfast_types::{DurationMs, Name, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
-use types::{DurationMs, Name, Timestamp, TokenId};
 use utoipa::ToSchema;
 
 /// A role, which determines permissions.

@@ -4,9 +4,9 @@ use crate::{
     TokenRole,
     pagination::{Cell, Column, Listed},
 };
+use holdfast_types::{DurationMs, Name, PersonId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use types::{DurationMs, Name, PersonId, Timestamp};
 use utoipa::ToSchema;
 
 /// A password. It is redacted in debug output.

@@ -7,14 +7,14 @@ use crate::{
     pagination::{Cell, Column, Listed},
     routes,
 };
-use reqwest::Method;
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt};
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, Timestamp, VolumeId,
     manifest::BackupPolicy,
     volume::{Backup, BackupStore, Failure, Handover, Snapshot, Task, TaskResult, VolumeReport},
 };
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt};
 use utoipa::ToSchema;
 
 /// So many reports fit in the largest request body, each with all the backups that can be kept.

@@ -4,8 +4,8 @@ use crate::{
     ByWhom,
     pagination::{Cell, Column, Listed},
 };
+use holdfast_types::{ChangeId, Epoch, EventId, Name, NamespacePath, Timestamp, WebhookId};
 use serde::{Deserialize, Serialize};
-use types::{ChangeId, Epoch, EventId, Name, NamespacePath, Timestamp, WebhookId};
 use utoipa::ToSchema;
 
 /// Create a webhook. Its signing key is returned only in the receipt.

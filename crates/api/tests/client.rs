@@ -4,6 +4,7 @@ use futures_util::StreamExt;
 use holdfast_api::{
     Client, ClientError, Code, NodeClient, NodeMessage, Outcome, Problem, ScaleRequest, local_socket, routes,
 };
+use holdfast_types::{Generation, Name, RequestId};
 use std::{
     io::{Read, Write},
     net::{Shutdown, TcpListener},
@@ -14,7 +15,6 @@ use std::{
     },
     thread,
 };
-use types::{Generation, Name, RequestId};
 
 /// A server that does `act` to each connection, and counts them.
 struct Fake {
@@ -189,11 +189,11 @@ async fn a_write_carries_its_request_id_and_the_token() {
 
 #[tokio::test]
 async fn a_stream_brings_plans_and_asks_and_its_end_is_an_error() {
-    let node = types::NodeId::from_u128(5);
+    let node = holdfast_types::NodeId::from_u128(5);
     let plan = format!(r#"{{"node":"{node}","cluster":"c","generation":9,"instances":{{}}}}"#);
     let ask = format!(
         r#"{{"ask":3,"instance":"{}","tail_lines":10,"follow":false}}"#,
-        types::InstanceId::from_u128(6)
+        holdfast_types::InstanceId::from_u128(6)
     );
     let fake = Fake::answering(format!(
         "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\n: ping\n\nevent: plan\ndata: {plan}\n\n\

@@ -1,10 +1,7 @@
 //! Every type of the contract, filled with arbitrary values, reads back from its JSON as itself.
 
 use holdfast_api::*;
-use proptest::prelude::*;
-use serde::{Serialize, de::DeserializeOwned};
-use std::{collections::BTreeMap, fmt::Debug, net::Ipv6Addr};
-use types::{
+use holdfast_types::{
     AppId, ByteSize, ChangeId, DeployId, Digest, DurationMs, EnvId, Epoch, EventId, Generation, Index,
     InstanceId, MilliCpu, Name, NamespaceId, NodeId, PersonId, ReleaseId, RequestId, RouteId, Term,
     Timestamp, TokenId,
@@ -12,6 +9,9 @@ use types::{
     manifest::{Manifest, RouteMode},
     plan::{Capacity, Change, NodeRole, PinnedImage, Reason, Transition},
 };
+use proptest::prelude::*;
+use serde::{Serialize, de::DeserializeOwned};
+use std::{collections::BTreeMap, fmt::Debug, net::Ipv6Addr};
 
 fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) -> T {
     let json = serde_json::to_string(&value).expect("every value can be written");
@@ -156,7 +156,7 @@ proptest! {
                 secret: seed.maybe(seed.text.clone()), unchanged: seed.maybe(seed.text.clone()),
                 namespace: seed.maybe(NamespaceId::from_u128(seed.bits)),
                 change: seed.maybe(ChangeId::from_u128(seed.bits)), config_release: seed.maybe(seed.small()),
-                volume: seed.maybe(types::VolumeId::from_u128(seed.bits)), task: seed.maybe(seed.n),
+                volume: seed.maybe(holdfast_types::VolumeId::from_u128(seed.bits)), task: seed.maybe(seed.n),
             },
         });
         same(ResultBody::default());
@@ -209,7 +209,7 @@ proptest! {
                 peer: seed.name.clone(), round_trip_us: seed.maybe(seed.n), loss_percent: 5, mtu: Some(1420), error: None,
             }],
             instances: [(seed.text.clone(), seed.small())].into(),
-            labels: [types::parse_label("zone=a").expect("a label")].into(),
+            labels: [holdfast_types::parse_label("zone=a").expect("a label")].into(),
             drain: seed.maybe(DrainStatus { left: 1, parallel: 4, stuck: vec![seed.text.clone()] }),
         });
         same(NodeImages {
@@ -326,7 +326,7 @@ proptest! {
             generation: Generation::new(seed.n), server_time: Timestamp::from_ms(seed.n), cluster: seed.text.clone(),
             servers: vec![seed.text.clone()], reserved: seed.some.then(|| [seed.small() as u16].into()),
             server_names: seed.some.then(|| ["console.example".parse().expect("a host name")].into()),
-            renew_in: seed.some.then(|| types::DurationMs::from_ms(u64::from(seed.small()))),
+            renew_in: seed.some.then(|| holdfast_types::DurationMs::from_ms(u64::from(seed.small()))),
         });
         let instance = InstanceId::from_u128(seed.bits);
         let change = Change::Crashed { reason: Reason::Exited, detail: seed.text.clone(), restarts: seed.small() };

@@ -14,13 +14,13 @@ use crate::{
     verify::VerifyError,
     write::{Sum, blocking},
 };
-use log::{
+use holdfast_log::{
     Head,
     wal::{Entries, EntriesError},
 };
+use holdfast_types::{DurationMs, Index, limits};
 use std::sync::Arc;
 use tokio::sync::watch;
-use types::{DurationMs, Index, limits};
 
 pub(crate) const LOG: &str = "log";
 

@@ -1,6 +1,7 @@
 //! The backup key: 32 bytes in base64, from a file or the output of a command.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use holdfast_types::limits;
 use ring::{digest, hkdf, hmac};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -10,7 +11,6 @@ use std::{
     process::Stdio,
 };
 use tokio::io::AsyncReadExt;
-use types::limits;
 
 /// Names a key without giving it away.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -6,10 +6,10 @@ use crate::{
     store::{Found, ObjectError, Store},
 };
 use bytes::Bytes;
-use log::Head;
+use holdfast_log::Head;
+use holdfast_types::{EventId, Index, NodeId, Timestamp, limits};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{fmt, str::FromStr};
-use types::{EventId, Index, NodeId, Timestamp, limits};
 
 /// The version of the object format.
 pub(crate) const VERSION: u32 = 1;
@@ -140,8 +140,8 @@ impl<'de> Deserialize<'de> for Digest {
 pub(crate) struct LogPosition {
     index: Index,
     event: EventId,
-    term: types::Term,
-    epoch: types::Epoch,
+    term: holdfast_types::Term,
+    epoch: holdfast_types::Epoch,
     chain: Digest,
 }
 

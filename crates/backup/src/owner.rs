@@ -19,8 +19,8 @@ use crate::{
     manifest::{Manifest, list, survey},
     store::{Found, ObjectError, Put, Store},
 };
-use rt::{OsRandom, Random};
-use types::{Timestamp, limits};
+use holdfast_rt::{OsRandom, Random};
+use holdfast_types::{Timestamp, limits};
 
 const CLUSTER: &str = "cluster";
 const CLAIMS: &str = "claims";

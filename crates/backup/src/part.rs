@@ -4,16 +4,16 @@
 //! magic  [u8;8]
 //! before [u8;64]   the head before its first entry
 //! end    [u8;64]   the head after its last
-//! entries          as `log::wal::ExportedEntry` lays them out
+//! entries          as `holdfast_log::wal::ExportedEntry` lays them out
 //! ```
 
 use crate::store::{ObjectError, Store};
 use bytes::Bytes;
-use log::{
+use holdfast_log::{
     Head,
     wal::{Entries, EntriesError, ExportedEntry},
 };
-use types::{Index, limits};
+use holdfast_types::{Index, limits};
 
 const MAGIC: &[u8; 8] = b"HFPART\0\x01";
 const HEADER: usize = 8 + 2 * Head::BYTES;

@@ -8,9 +8,9 @@ use crate::{
     store::{ObjectError, Store},
     write::Sum,
 };
-use rt::Clock;
+use holdfast_rt::Clock;
+use holdfast_types::{DurationMs, limits};
 use std::{collections::BTreeSet, num::NonZeroUsize};
-use types::{DurationMs, limits};
 
 /// What is left, and what is gone.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub struct Pruned {
 }
 
 /// Keeps the last `keep` backups. Unused objects older than `grace` are removed
-/// ([`types::limits::BACKUP_GRACE`], unless nothing else can write to the store), because younger ones may
+/// ([`holdfast_types::limits::BACKUP_GRACE`], unless nothing else can write to the store), because younger ones may
 /// belong to a backup in progress.
 ///
 /// # Errors

@@ -21,8 +21,8 @@ use crate::{
     write::Sum,
 };
 use bytes::Bytes;
+use holdfast_types::{Timestamp, limits};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Timestamp, limits};
 
 /// Where the backups of others go.
 const OTHERS: &str = "others";

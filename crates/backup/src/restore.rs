@@ -19,14 +19,14 @@ use crate::{
     verify::{self, VerifyError},
     write::Sum,
 };
-use log::{
+use holdfast_log::{
     Head, ReadError, Record,
     wal::{NewLog, NewLogError, OpenError, Options, Wal},
 };
+use holdfast_rt::{Clock, Disk, DiskError};
+use holdfast_types::{ByteSize, DurationMs, EventId, NodeId, Timestamp, limits};
 use ring::digest;
-use rt::{Clock, Disk, DiskError};
 use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};
-use types::{ByteSize, DurationMs, EventId, NodeId, Timestamp, limits};
 
 /// How far a restore goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -457,7 +457,7 @@ pub async fn drill(
             read_back.add(record);
             fold(record);
         }
-        rt::yield_now().await;
+        holdfast_rt::yield_now().await;
     }
     drop(wal);
     let fingerprint = read_back.finish();

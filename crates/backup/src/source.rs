@@ -1,10 +1,10 @@
 //! The log to back up.
 
-use log::{
+use holdfast_log::{
     Head, Log,
     wal::{Entries, EntriesError},
 };
-use rt::Disk;
+use holdfast_rt::Disk;
 use std::{
     fmt,
     path::{Path, PathBuf},

@@ -10,15 +10,15 @@
 //! ```
 
 use crate::{key::KeyId, manifest::Whose, sealed};
-use ::store::Location;
-pub use ::store::OpenStoreError;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use holdfast_store::Location;
+pub use holdfast_store::OpenStoreError;
+use holdfast_types::{ByteSize, Timestamp, limits};
 use object_store::{
     ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, aws::AmazonS3Builder, path::Path as Name,
 };
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
-use types::{ByteSize, Timestamp, limits};
 
 /// Why an object cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -363,7 +363,7 @@ impl Store {
     /// their sizes. Buckets have none.
     pub(crate) fn remove_unfinished(&self, folder: &str, until: Timestamp) -> Result<Vec<u64>, ObjectError> {
         let Some(dir) = self.dir.as_ref().map(|dir| dir.join(folder)) else { return Ok(Vec::new()) };
-        match ::store::remove_unfinished(&dir, until) {
+        match holdfast_store::remove_unfinished(&dir, until) {
             Err(error) => {
                 let source = object_store::Error::Generic { store: "directory", source: error.into() };
                 Err(self.failed(folder)(source))

@@ -8,8 +8,8 @@ use crate::{
     store::{ObjectError, Store},
     write::Sum,
 };
-use log::Head;
-use types::Index;
+use holdfast_log::Head;
+use holdfast_types::Index;
 
 /// Why a backup is not right.
 #[derive(Debug, thiserror::Error)]

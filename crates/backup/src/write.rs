@@ -21,13 +21,13 @@ use crate::{
     verify::{self, VerifyError},
 };
 use bytes::Bytes;
-use log::{
+use holdfast_log::{
     Head,
     wal::{Entries, EntriesError},
 };
-use rt::{Clock, OsRandom, Random};
+use holdfast_rt::{Clock, OsRandom, Random};
+use holdfast_types::{DurationMs, EventId, Index};
 use std::sync::Arc;
-use types::{DurationMs, EventId, Index};
 
 /// Why no backup was made. Existing backups are unchanged.
 #[derive(Debug, thiserror::Error)]

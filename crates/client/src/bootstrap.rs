@@ -10,15 +10,15 @@
 //! It is older than any copy: once a server has answered it is not used again.
 
 use crate::document::Document;
-use api::{ValueRow, exact_json};
-use formats::{Annotated, Format};
-use rt::{Disk, DiskError};
+use holdfast_api::{ValueRow, exact_json};
+use holdfast_formats::{Annotated, Format};
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::{ConfigKey, EventId, NamespacePath, ValueKind, limits};
 use serde_json::Value;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{ConfigKey, EventId, NamespacePath, ValueKind, limits};
 
 /// The bootstrap file is none.
 #[derive(Debug, thiserror::Error)]
@@ -58,9 +58,10 @@ pub(crate) fn read(
         "yaml" | "yml" => Format::Yaml,
         _ => Format::Json,
     };
-    let fields = formats::read(format, text).map_err(|fault| unsound(fault.to_string()))?.fields;
+    let fields = holdfast_formats::read(format, text).map_err(|fault| unsound(fault.to_string()))?.fields;
     let value = |(key, value): (String, Value)| {
-        let key: ConfigKey = key.parse().map_err(|error: types::ParseError| unsound(error.to_string()))?;
+        let key: ConfigKey =
+            key.parse().map_err(|error: holdfast_types::ParseError| unsound(error.to_string()))?;
         if exact_json::is_lost(&value) {
             return Err(unsound(format!("{key}: {}", exact_json::LOST)));
         }
@@ -73,7 +74,7 @@ pub(crate) fn read(
 
 /// A value as servers send it: for a secret, only that it exists.
 fn row(key: ConfigKey, annotated: Annotated, namespace: &NamespacePath) -> ValueRow {
-    let kind = annotated.kind.unwrap_or_else(|| formats::kind(&annotated.value));
+    let kind = annotated.kind.unwrap_or_else(|| holdfast_formats::kind(&annotated.value));
     ValueRow {
         key,
         kind,
@@ -91,7 +92,7 @@ fn row(key: ConfigKey, annotated: Annotated, namespace: &NamespacePath) -> Value
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rt::RealDisk;
+    use holdfast_rt::RealDisk;
     use serde_json::json;
 
     fn said(name: &str, text: &str) -> Result<Document, String> {

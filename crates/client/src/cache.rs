@@ -12,15 +12,15 @@
 //! - of several programs on one copy one writes it; the others read it and keep theirs in memory.
 
 use crate::document::Document;
-use api::ValueRow;
-use rt::{Disk, DiskError, DiskLock, replace_file};
+use holdfast_api::ValueRow;
+use holdfast_rt::{Disk, DiskError, DiskLock, replace_file};
+use holdfast_types::{Epoch, EventId, Name, NamespacePath, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{Epoch, EventId, Name, NamespacePath, Timestamp, limits};
 
 /// What the first line begins with: what the file is, and the version of its form.
 const MAGIC: &str = "holdfast-config 1 ";
@@ -174,7 +174,7 @@ fn digits(body: &[u8]) -> String {
 mod tests {
     use super::*;
     use crate::document::tests::whole;
-    use rt::RealDisk;
+    use holdfast_rt::RealDisk;
     use serde_json::json;
     use std::os::unix::fs::PermissionsExt as _;
 

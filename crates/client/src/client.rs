@@ -10,7 +10,8 @@ use crate::{
     server_selector::ServerSelector,
     snapshot::{Config, Freshness, Known, Source},
 };
-use rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, blocking};
+use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, blocking};
+use holdfast_types::{ClientId, DurationMs, Epoch, EventId, Name, NamespacePath, Timestamp, limits};
 use std::{
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
@@ -21,7 +22,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use types::{ClientId, DurationMs, Epoch, EventId, Name, NamespacePath, Timestamp, limits};
 
 /// Settings of a client.
 #[derive(Clone, Debug)]

@@ -1,8 +1,8 @@
 //! The values of a namespace, assembled from updates, and the differences between two states.
 
-use api::{ConfigNews, ValueRow};
+use holdfast_api::{ConfigNews, ValueRow};
+use holdfast_types::{ConfigKey, Epoch, EventId};
 use std::{collections::BTreeMap, sync::Arc};
-use types::{ConfigKey, Epoch, EventId};
 
 /// The effective values of a namespace, optionally filtered by a prefix.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -132,7 +132,11 @@ pub(crate) mod tests {
     pub(crate) fn row(key: &str, value: serde_json::Value, event: u64) -> ValueRow {
         ValueRow {
             key: key.parse().expect("a key"),
-            kind: if value.is_string() { types::ValueKind::String } else { types::ValueKind::Json },
+            kind: if value.is_string() {
+                holdfast_types::ValueKind::String
+            } else {
+                holdfast_types::ValueKind::Json
+            },
             value,
             description: String::new(),
             tags: Vec::new(),

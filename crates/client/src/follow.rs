@@ -9,15 +9,15 @@ use crate::{
     server_selector::{Next, ServerSelector, Transport},
     snapshot::{Freshness, Known, NumberedChange, Source, Trouble},
 };
-use api::{ClientError, Code, ConfigNews, ConfigNewsPage, Problem, WatchQuery};
 use futures_util::StreamExt;
-use rt::{Clock, Random};
+use holdfast_api::{ClientError, Code, ConfigNews, ConfigNewsPage, Problem, WatchQuery};
+use holdfast_rt::{Clock, Random};
+use holdfast_types::{ClientId, DurationMs, EventId, NamespacePath, Timestamp, limits};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{
     sync::{broadcast, watch},
     time::{Instant, sleep, timeout},
 };
-use types::{ClientId, DurationMs, EventId, NamespacePath, Timestamp, limits};
 
 /// What is called with each change.
 pub(crate) type OnChange = Box<dyn FnMut(&Change) + Send>;

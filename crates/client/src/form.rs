@@ -7,11 +7,11 @@
 //! it back. With [`Keys::Levels`] it is the nested document of the API instead.
 
 use crate::document::Document;
-use api::{ValueRow, display::Side};
-use formats::{Fields, dotenv};
-pub use formats::{Format, Unwritable, Written};
+use holdfast_api::{ValueRow, display::Side};
+use holdfast_formats::{Fields, dotenv};
+pub use holdfast_formats::{Format, Unwritable, Written};
+use holdfast_types::ValueKind;
 use std::collections::BTreeMap;
-use types::ValueKind;
 
 /// How a document represents slashes in keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,11 +30,11 @@ pub enum Keys {
 pub fn write(document: &Document, format: Format, keys: Keys) -> Result<Written, Unwritable> {
     let fields = match (format, keys) {
         (Format::Env, _) => for_variables(document),
-        (_, Keys::Levels) => formats::levels(public_fields(document))?,
+        (_, Keys::Levels) => holdfast_formats::levels(public_fields(document))?,
         (Format::Toml, Keys::Whole) => public_fields(document),
         (Format::Json | Format::Yaml, Keys::Whole) => json(document),
     };
-    formats::write(format, &fields)
+    holdfast_formats::write(format, &fields)
 }
 
 /// All values as one JSON object.

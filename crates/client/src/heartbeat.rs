@@ -4,13 +4,13 @@ use crate::{
     server::Server,
     snapshot::{Known, Source},
 };
-use api::ClientWord;
+use holdfast_api::ClientWord;
+use holdfast_types::{ClientId, DurationMs, limits};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use types::{ClientId, DurationMs, limits};
 
 /// Sends heartbeats on changes and at intervals.
 pub(crate) struct Heartbeat {

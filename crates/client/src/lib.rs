@@ -38,4 +38,4 @@ pub use document::{Change, Document, KeyChange};
 pub use read::{Answer, ReadError};
 pub use server::{News, Remote, Server};
 /// The types of requests, responses and settings.
-pub use {api, types};
+pub use {holdfast_api as api, holdfast_types as types};

@@ -4,9 +4,9 @@ use crate::{
     document::Document,
     snapshot::{Config, Known, Source},
 };
+use holdfast_types::{ConfigKey, EventId};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Number, Value};
-use types::{ConfigKey, EventId};
 
 /// What was read, and what it is worth.
 #[derive(Clone, Debug, PartialEq)]

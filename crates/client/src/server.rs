@@ -1,10 +1,10 @@
 //! One server, as a configuration client sees it. Tests and nodes have their own implementations of [`Server`].
 
-use api::{Client, ClientError, ClientWord, ConfigNews, ConfigNewsPage, WatchQuery, routes};
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
+use holdfast_api::{Client, ClientError, ClientWord, ConfigNews, ConfigNewsPage, WatchQuery, routes};
+use holdfast_types::{Name, NamespacePath};
 use std::{fmt, sync::Arc};
-use types::{Name, NamespacePath};
 
 /// A stream of updates, until the connection is lost.
 pub type News = BoxStream<'static, Result<ConfigNews, ClientError>>;

@@ -9,10 +9,10 @@
 //! Each server has its own circuit breaker, so that a server that is down costs nothing while another answers. Waits
 //! have jitter, so that clients that lost a server together do not reconnect together.
 
-use rt::Random;
+use holdfast_rt::Random;
+use holdfast_types::{DurationMs, limits};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{DurationMs, limits};
 
 /// The state of all servers.
 #[derive(Debug)]
@@ -123,7 +123,7 @@ impl ServerSelector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rt::SimRandom;
+    use holdfast_rt::SimRandom;
 
     fn asked(selector: &ServerSelector, now: &mut Instant) -> usize {
         loop {

@@ -2,13 +2,13 @@
 
 use crate::document::{Change, Document};
 use futures_util::Stream;
-use rt::{Clock, Random};
+use holdfast_rt::{Clock, Random};
+use holdfast_types::{DurationMs, Timestamp};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{
     broadcast::{self, error::RecvError},
     watch,
 };
-use types::{DurationMs, Timestamp};
 
 /// Where an answer comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct Trouble {
     /// The server's response, or the connection error.
     pub why: String,
     /// The server's refusal, if any. Repeating the same request will not help.
-    pub refusal: Option<Box<api::Problem>>,
+    pub refusal: Option<Box<holdfast_api::Problem>>,
 }
 
 impl std::fmt::Display for Trouble {
@@ -182,7 +182,7 @@ impl Changes {
         &self.held
     }
 
-    /// The next change; several as one, if more than [`types::limits::CONFIG_CHANGES`] came since the last.
+    /// The next change; several as one, if more than [`holdfast_types::limits::CONFIG_CHANGES`] came since the last.
     /// `None` when the client has ended.
     pub async fn next(&mut self) -> Option<Arc<Change>> {
         loop {

@@ -1,11 +1,14 @@
 //! The client against servers that fail in every way it is made for. They keep one history in memory and
 //! can be cut off, lag behind, or let no stream through; time is tokio's, which jumps when all wait.
 
-use api::{ClientError, ClientWord, Code, ConfigNews, ConfigNewsPage, Problem, ValueRow, WatchQuery};
 use async_trait::async_trait;
 use futures_util::StreamExt;
+use holdfast_api::{
+    ClientError, ClientWord, Code, ConfigNews, ConfigNewsPage, Problem, ValueRow, WatchQuery,
+};
 use holdfast_client::{Client, Config, Freshness, News, Platform, ReadError, Server, Settings, Source};
-use rt::{Clock, SimRandom};
+use holdfast_rt::{Clock, SimRandom};
+use holdfast_types::{DurationMs, Epoch, EventId, Timestamp, ValueKind};
 use std::{
     collections::BTreeMap,
     path::Path,
@@ -17,7 +20,6 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
-use types::{DurationMs, Epoch, EventId, Timestamp, ValueKind};
 
 /// What all servers of a cluster know.
 #[derive(Debug)]
@@ -536,7 +538,7 @@ async fn whoever_listens_too_slowly_is_told_all_of_it_as_one_change() {
     let running = begin(open(settings(None), &[server], &clock()));
     reaches(&running.config, 1).await;
     let mut changes = running.config.changes();
-    let most = types::limits::CONFIG_CHANGES as u64;
+    let most = holdfast_types::limits::CONFIG_CHANGES as u64;
     for number in 0..2 * most {
         history.write(&format!("key{}", number % 10));
     }

@@ -5,7 +5,7 @@ use super::{
     forms::{Field, FormData, Kind},
     pages,
 };
-use api::{
+use holdfast_api::{
     operation::{Declared, Operation},
     routes, shell,
 };

@@ -1,13 +1,13 @@
 //! Parts of pages: times, tables, problems, JSON values.
 
 use crate::pages::env_link;
-use api::{
+use holdfast_api::{
     Outcome, Problem,
     pagination::{Cell, Listed},
 };
+use holdfast_types::{ByteSize, EventId, Timestamp};
 use maud::{Markup, html};
 use serde_json::Value;
-use types::{ByteSize, EventId, Timestamp};
 
 /// A time and its age, which the script updates.
 pub(crate) fn time(at: Timestamp, now: Timestamp) -> Markup {
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn all_text_is_escaped() {
         let evil = "<script>alert(1)</script>\"'&";
-        let problem_ = Problem::new(api::Code::NotFound, evil).with_hint(evil).with_path(evil);
+        let problem_ = Problem::new(holdfast_api::Code::NotFound, evil).with_hint(evil).with_path(evil);
         let row = json!([{ "a": evil, evil: [evil, { "b": evil }] }]);
         for part in [
             problem(&problem_),

@@ -5,12 +5,12 @@ use super::{
     components,
     page_context::{PageContext, query},
 };
-use api::Problem;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use holdfast_api::Problem;
+use holdfast_types::limits;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use types::limits;
 
 /// A field that a user fills in.
 pub(crate) struct Field {
@@ -168,7 +168,7 @@ impl Forms {
         page: &PageContext,
         actions: impl IntoIterator<Item = &'static Action>,
     ) -> Markup {
-        let may = |action: &&Action| server::browser::may(page.user.role, &action.operation);
+        let may = |action: &&Action| holdfast_server::browser::may(page.user.role, &action.operation);
         let actions: Vec<_> =
             actions.into_iter().filter(may).filter(|action| self.has_choices(action)).collect();
         // The script replaces the forms of an open page when this changes. Their request ids always do.

@@ -5,11 +5,11 @@ use super::{
     page_context::{ApiResult, PageContext},
     session_path, submit_results,
 };
-use api::{Problem, operation::Declared, routes};
 use axum::{
     http::{HeaderName, HeaderValue, StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
+use holdfast_api::{Problem, operation::Declared, routes};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The menu: path, title, and the operation that the page reads. Users without access to it do not see the entry.
@@ -126,7 +126,7 @@ impl PageContext {
                 let content = html! {
                     h1 { (title) }
                     (components::problem(&problem))
-                    @if problem.code == api::Code::NoQuorum {
+                    @if problem.code == holdfast_api::Code::NoQuorum {
                         p { a href={ (self.url.path) "?consistency=stale" } { "Show the last data of this server" } }
                     }
                 };
@@ -184,7 +184,7 @@ impl PageContext {
                 nav aria-label="Pages" {
                     ul {
                         @for (path, title, read) in &MENU {
-                            @if server::browser::may(self.user.role, read) {
+                            @if holdfast_server::browser::may(self.user.role, read) {
                                 li { a href=(path) aria-current=[(*path == current).then_some("page")] { (title) } }
                             }
                         }

@@ -31,8 +31,8 @@ use axum::{
     middleware,
     routing::{get, post},
 };
-use server::{Http, browser::audit_forms};
-use types::limits;
+use holdfast_server::{Http, browser::audit_forms};
+use holdfast_types::limits;
 
 /// What all handlers share.
 #[derive(Clone)]

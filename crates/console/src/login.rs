@@ -10,7 +10,6 @@ use super::{
     page_context::{ApiResult, PageUrl, body_of, parse, query},
     session_path,
 };
-use api::{Code, LoginAnswer, Problem, Whoami, routes};
 use axum::{
     Form,
     body::Body,
@@ -20,9 +19,12 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use domain::Actor;
+use holdfast_api::{Code, LoginAnswer, Problem, Whoami, routes};
+use holdfast_domain::Actor;
+use holdfast_server::browser::{
+    Browser, Callback, FormOutcome, ProviderLogin, SEC_FETCH_SITE, Secrets, token_of,
+};
 use maud::html;
-use server::browser::{Browser, Callback, FormOutcome, ProviderLogin, SEC_FETCH_SITE, Secrets, token_of};
 
 /// The headers of a browser that the API needs: those of its session and its origin.
 pub(crate) fn forwarded(browser: &HeaderMap) -> HeaderMap {

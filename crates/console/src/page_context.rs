@@ -8,11 +8,6 @@ use super::{
     pages::events,
     session_path,
 };
-use api::{
-    Code, Page, Problem, Whoami,
-    operation::{List, Operation},
-    routes,
-};
 use axum::{
     body::{Body, to_bytes},
     extract::FromRequestParts,
@@ -20,15 +15,20 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-use domain::Actor;
+use holdfast_api::{
+    Code, Page, Problem, Whoami,
+    operation::{List, Operation},
+    routes,
+};
+use holdfast_domain::Actor;
+use holdfast_server::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
+use holdfast_types::{EventId, Name, RequestId, Timestamp, limits};
 use serde::de::DeserializeOwned;
-use server::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
 use std::{
     fmt::Display,
     sync::{Mutex, PoisonError},
 };
 use tower::ServiceExt;
-use types::{EventId, Name, RequestId, Timestamp, limits};
 
 /// An answer of the API, or the problem that it reports.
 pub(crate) type ApiResult<T> = Result<T, Box<Problem>>;
@@ -222,12 +222,12 @@ impl PageContext {
 
     /// Whether the user's role has access. The API decides; this only hides what it would refuse.
     pub(crate) fn may<I, O>(&self, operation: &Operation<I, O>) -> bool {
-        server::browser::may(self.user.role, &operation.declared())
+        holdfast_server::browser::may(self.user.role, &operation.declared())
     }
 
     /// The roles that the user can grant, the one with the fewest permissions first.
     pub(crate) fn grantable_roles(&self) -> impl Iterator<Item = (String, String)> {
-        let roles = server::browser::given_by(self.user.role).into_iter().rev();
+        let roles = holdfast_server::browser::given_by(self.user.role).into_iter().rev();
         roles.map(|role| (role.to_string(), role.to_string()))
     }
 

@@ -5,7 +5,6 @@
 //! script moves the token from the address bar and from links to `localStorage`, so that users can share both.
 
 use super::layout;
-use api::{Code, Problem, routes};
 use axum::{
     Router,
     extract::{Request, State},
@@ -13,7 +12,8 @@ use axum::{
     response::Response,
     routing::any,
 };
-use server::browser::connection_of;
+use holdfast_api::{Code, Problem, routes};
+use holdfast_server::browser::connection_of;
 use tower::ServiceExt;
 
 /// Serves the routes of the console below the prefix.

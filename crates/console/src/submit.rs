@@ -9,16 +9,16 @@ use super::{
     session_path,
     submit_results::{self, CONFIRM, EXPLAINED, TYPED},
 };
-use api::{Code, ConfirmedBy, Outcome, Problem, routes};
 use axum::{
     body::Body,
     extract::{Path, Request},
     response::Response,
 };
+use holdfast_api::{Code, ConfirmedBy, Outcome, Problem, routes};
+use holdfast_server::browser::{Browser, FormOutcome, read_form};
+use holdfast_types::{ValueKind, limits};
 use maud::Markup;
 use serde_json::Value;
-use server::browser::{Browser, FormOutcome, read_form};
-use types::{ValueKind, limits};
 
 /// `POST /do/{action}`
 pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: Request) -> Response {

@@ -7,7 +7,7 @@ use super::{
     layout::MENU,
     page_context::{PageContext, encoded},
 };
-use api::{ActDone, Explained, Problem, Receipt, routes::fill};
+use holdfast_api::{ActDone, Explained, Problem, Receipt, routes::fill};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ pub(crate) fn explanation(
     explained: &Explained,
 ) -> Markup {
     let name = action.name_to_confirm(form);
-    let until = page.now.plus(types::DurationMs::from_ms(explained.expires_ms));
+    let until = page.now.plus(holdfast_types::DurationMs::from_ms(explained.expires_ms));
     html! {
         h1 { "Confirm: " (explained.act) }
         p { strong { "Nothing has been done yet." } }
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_page_without_the_refused_form_says_so() {
-        let problem = Problem::new(api::Code::Conflict, "it is published <b>");
+        let problem = Problem::new(holdfast_api::Code::Conflict, "it is published <b>");
         let returned = Returned { action: action("scale"), form: sent(), problem };
         let text = refused(&returned, &html! { summary #scale-summary { "Scale" } }).into_string();
         assert!(text.contains("href=\"#scale-summary\"") && !text.contains("<b>"), "{text}");
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn results_of_any_shape_are_shown() {
-        let receipt = json!({ "request_id": types::RequestId::from_u128(1), "outcome": "executed", "event": 5,
+        let receipt = json!({ "request_id": holdfast_types::RequestId::from_u128(1), "outcome": "executed", "event": 5,
             "events": [{ "id": 5, "kind": "token.created", "subject": "tok_1" }], "result": { "secret": "hf_<x>" } });
         let acted = json!({ "outcome": "executed", "done": "two sequences", "epoch": 2, "gap_ms": 9 });
         for (key, value, parts) in [
@@ -316,8 +316,8 @@ mod tests {
         ] {
             let text = done(action(key), &form, &json!({})).into_string();
             assert!(text.contains(&format!("href=\"{link}\"")), "{key}: {text}");
-            let lost =
-                Problem::new(api::Code::UnknownOutcome, "cut").with_request(types::RequestId::from_u128(1));
+            let lost = Problem::new(holdfast_api::Code::UnknownOutcome, "cut")
+                .with_request(holdfast_types::RequestId::from_u128(1));
             let known = with_known_request(action(key), &lost).request_id;
             assert_eq!(known.is_some(), link.ends_with("?id=r"), "{key}");
         }

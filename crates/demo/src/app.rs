@@ -352,7 +352,7 @@ fn given(host: &str) -> String {
     let greeting = fs::read_to_string("/run/config/demo/values/greeting").ok();
     let secrets = fs::read_to_string("/run/secrets/platform.env").unwrap_or_default();
     let key = secrets.lines().find_map(|line| line.strip_prefix("API_KEY='")?.strip_suffix('\''));
-    let (greeting, key) = (greeting.as_deref().unwrap_or("none"), key.map(demo::fingerprint));
+    let (greeting, key) = (greeting.as_deref().unwrap_or("none"), key.map(holdfast_testkit::fingerprint));
     format!("host={host} greeting={greeting} secret={}\n", key.as_deref().unwrap_or("none"))
 }
 

@@ -4,7 +4,7 @@ use crate::{
     scenario::{indent, neighbours, say},
     summary::Summary,
 };
-use demo::{Failure, Hosts, Outcome, Process, Site, Traffic, image, net::Way};
+use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, image, net::Way};
 use std::{
     path::Path,
     process::Command,
@@ -36,7 +36,7 @@ impl Scenario {
     pub fn prepare(binary: &Path, dir: &Path) -> Outcome<Self> {
         say("making images, and network namespaces for three hosts and a client");
         let site = Site::new(binary, dir)?;
-        let mut command = Command::new(image::demo_app()?);
+        let mut command = Command::new(holdfast_testkit::demo_app());
         site.hosts.client().place(command.env("DEMO_VERSION", "outside"));
         let _outside = Process::start(dir, "outside", &mut command)?;
         Ok(Self { summary: Summary::default(), _outside, site })

@@ -9,7 +9,7 @@ mod scenario;
 mod summary;
 mod volumes;
 
-use demo::{Failure, Outcome, Stamp, clear_host, interrupt_on_signals};
+use holdfast_testkit::{Failure, Outcome, Stamp, clear_host, interrupt_on_signals};
 use scenario::Scenario;
 use std::{
     fs,

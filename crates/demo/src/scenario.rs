@@ -7,7 +7,7 @@ pub mod neighbours;
 
 use crate::summary::{ENOUGH, Summary};
 use configuration::Given;
-use demo::{
+use holdfast_testkit::{
     Authority, CLOSED_FIRST, Failure, Load, Manifest, Metrics, OPEN, Outcome, Platform, Registry, Role,
     Routes, Running, get_blocking,
     image::{Behaviour, Recipe, build},

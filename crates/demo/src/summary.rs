@@ -1,6 +1,6 @@
 //! The results of the demo: `target/demo/summary.json`, and the same as a table.
 
-use demo::{Failure, Outcome, Tally};
+use holdfast_testkit::{Failure, Outcome, Tally};
 use serde::Serialize;
 use std::{fs, path::Path, time::Duration};
 

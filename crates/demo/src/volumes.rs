@@ -4,7 +4,7 @@ use crate::{
     scenario::{indent, say},
     summary::Summary,
 };
-use demo::{Database, Failure, Numbers, Outcome, Traffic, VolumeSite, net::Way};
+use holdfast_testkit::{Database, Failure, Numbers, Outcome, Traffic, VolumeSite, net::Way};
 use std::path::Path;
 
 const DATABASE: Database = Database::Postgres;

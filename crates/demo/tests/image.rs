@@ -1,6 +1,6 @@
 //! The demo's images and registry, without Holdfast: if these fail, look here first.
 
-use demo::{
+use holdfast_testkit::{
     Authority, Registry, get_plain,
     image::{Behaviour, Recipe, build},
 };

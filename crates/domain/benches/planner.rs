@@ -9,14 +9,14 @@ use holdfast_domain::{
     Ports, State, decide,
     plan::{self, NodeStatus, Observed, RoleStatus, Round},
 };
-use std::{
-    net::Ipv6Addr,
-    time::{Duration, Instant},
-};
-use types::{
+use holdfast_types::{
     ByteSize, Digest, Epoch, MilliCpu, Name, NodeId, Timestamp, TokenId,
     manifest::{Image, Manifest, Process, SCHEMA},
     plan::{Capacity, NodeRole, PinnedImage},
+};
+use std::{
+    net::Ipv6Addr,
+    time::{Duration, Instant},
 };
 
 const HOSTS: u32 = 1000;
@@ -76,7 +76,7 @@ impl Cluster {
         });
         self.write(Event::NodeActivated { node });
         let labels = [format!("zone={}", nth % 3), format!("disk={}", ["ssd", "hdd"][nth as usize % 2])];
-        let labels = labels.iter().map(|text| types::parse_label(text).expect("a label")).collect();
+        let labels = labels.iter().map(|text| holdfast_types::parse_label(text).expect("a label")).collect();
         self.write(Event::NodeConfigured { node, labels, drain_parallel: 1 });
         let seen = RoleStatus { last: NOW, ..RoleStatus::default() };
         let status =
@@ -87,7 +87,7 @@ impl Cluster {
     /// An app; a quarter each require a label, prefer one, want one per host, or have no rules.
     fn apply(&mut self, nth: u32, replicas: u32) {
         let mut process = Process { replicas, ..Process::new(ByteSize::from_mib(64)) };
-        let ssd = [types::parse_label("disk=ssd").expect("a label")].into();
+        let ssd = [holdfast_types::parse_label("disk=ssd").expect("a label")].into();
         match nth % 4 {
             0 => process.placement.require = ssd,
             1 => process.placement.prefer = ssd,

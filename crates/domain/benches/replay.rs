@@ -7,13 +7,13 @@ use holdfast_domain::{
     Actor, DeployKind, Done, Envelope, Event, State, Verdict, codec,
     view::{self, Views},
 };
-use std::{collections::BTreeSet, net::Ipv6Addr, time::Instant};
-use types::{
+use holdfast_types::{
     AppId, ByteSize, DeployId, Digest, DurationMs, EnvId, Epoch, EventId, InstanceId, MilliCpu, Name, NodeId,
     OrgId, ReleaseId, RequestId, Timestamp, TokenId,
     manifest::{Image, Manifest, Port, Process, SCHEMA},
     plan::{Capacity, Change, NodeRole, PinnedImage},
 };
+use std::{collections::BTreeSet, net::Ipv6Addr, time::Instant};
 
 const EVENTS: usize = 1_000_000;
 const ROUNDS: usize = 5;
@@ -196,7 +196,7 @@ fn generate() -> Vec<Vec<u8>> {
                 break 'full;
             }
         }
-        let to = writer.now.minus(types::limits::REQUEST_HORIZON);
+        let to = writer.now.minus(holdfast_types::limits::REQUEST_HORIZON);
         writer.write(Event::HorizonMoved { to });
     }
     writer.log.truncate(EVENTS);

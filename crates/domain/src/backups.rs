@@ -7,9 +7,9 @@ use crate::{
     rejection::Rejection,
     state::State,
 };
+use holdfast_types::{EventId, Timestamp, limits};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use types::{EventId, Timestamp, limits};
 
 /// What keeps a log restorable, each part on its own schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

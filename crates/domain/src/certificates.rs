@@ -16,17 +16,17 @@ use crate::{
     secrets::Sealed,
     state::State,
 };
+use holdfast_types::{
+    Digest, DurationMs, HostPattern, OrgId, PathPrefix, Timestamp,
+    certificate::{Facts, Ledger, Renewal},
+    limits,
+    plan::{Challenge, RouteMatch},
+};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-};
-use types::{
-    Digest, DurationMs, HostPattern, OrgId, PathPrefix, Timestamp,
-    certificate::{Facts, Ledger, Renewal},
-    limits,
-    plan::{Challenge, RouteMatch},
 };
 
 /// A certificate with its sealed key.

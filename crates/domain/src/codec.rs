@@ -4,7 +4,7 @@
 //! end. A later format gets the next version byte and a `migrate` beside this reader.
 
 use crate::event::{Actor, Envelope, Event};
-use types::{Epoch, EventId, RequestId, Timestamp};
+use holdfast_types::{Epoch, EventId, RequestId, Timestamp};
 
 const VERSION: u8 = 1;
 

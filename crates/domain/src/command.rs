@@ -6,7 +6,7 @@ use crate::{
     nodes::NodeCommand, registries::RegistryCommand, requests::RequestCommand, scheduler::SchedulerCommand,
     secrets::SecretsCommand, tokens::TokenCommand, users::UserCommand, webhooks::WebhookCommand,
 };
-use types::{EventId, RequestId, Timestamp};
+use holdfast_types::{EventId, RequestId, Timestamp};
 
 /// Everything that can be asked for. Commands are not stored, so their shape may change.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! Confirmations of guarded acts: who confirmed, how, and what was shown.
 
 use crate::{decide::at_most, event::Actor, rejection::Rejection};
+use holdfast_types::{Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt::Write as _};
-use types::{Timestamp, limits};
 
 /// How a guarded act was confirmed. Stored: a new kind is added at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

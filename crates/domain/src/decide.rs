@@ -24,7 +24,7 @@ use crate::{
     users::decide as users,
     webhooks,
 };
-use types::{AppId, EnvId, NodeId, OrgId, TokenId, limits};
+use holdfast_types::{AppId, EnvId, NodeId, OrgId, TokenId, limits};
 
 /// What a command causes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

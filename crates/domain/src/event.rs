@@ -19,15 +19,15 @@ use crate::{
     volumes::VolumeEvent,
     webhooks::WebhookEvent,
 };
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, fmt, net::Ipv6Addr};
-use types::{
+use holdfast_types::{
     AppId, ChangeId, DeployId, EnvId, Epoch, EventId, InstanceId, Labels, Name, NamespaceId, NodeId, OrgId,
     PersonId, ReleaseId, RequestId, RouteId, Timestamp, TokenId, VolumeId, WebhookId,
     manifest::{HttpOptions, Manifest, ProxyProtocol},
     network::{IpPrefix, Ranges},
     plan::{Capacity, Change, NodeRole, PinnedImage, RouteMatch},
 };
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fmt, net::Ipv6Addr};
 
 /// An event and what is known about it. `id` and `epoch` come from the log, the rest is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,7 +149,7 @@ pub enum Event {
         release: ReleaseId,
         env: EnvId,
         number: u32,
-        #[serde(with = "types::manifest::first")]
+        #[serde(with = "holdfast_types::manifest::first")]
         manifest: Box<Manifest>,
         image: PinnedImage,
         content: [u8; 32],

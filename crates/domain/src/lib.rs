@@ -23,7 +23,7 @@
 //! - `state.rs`: a field of [`State`], which changes the version of snapshots in the server, and a row in
 //!   [`State::apply`]
 //!
-//! Servers that are not upgraded yet cannot read new events: raise [`types::limits::EVENT_FORMAT`], and reject the
+//! Servers that are not upgraded yet cannot read new events: raise [`holdfast_types::limits::EVENT_FORMAT`], and reject the
 //! commands with [`Rejection::NotUpgraded`] while [`State::format`] is lower.
 
 mod apps;

@@ -4,11 +4,7 @@ use crate::{
     state::{Instance, InstanceState, NodeState, Release, Route, State},
     volumes::plans::{mounted, mounts, planned},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-};
-use types::{
+use holdfast_types::{
     Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId,
     history::Held,
     limits,
@@ -18,6 +14,10 @@ use types::{
         RouteMatch, RoutedPort,
     },
     volume::Mount,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
 };
 
 /// The plan of a node; `None` for an unknown node. `identity` is that of this log.

@@ -1,13 +1,13 @@
 //! State outside the log: leases of nodes, and which plans they act on. Not events.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
-use types::{
+use holdfast_types::{
     DurationMs, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
     plan::{Listening, Reason},
     volume::NodeVolumes,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 /// State outside the log: leases and acknowledgements. Not events.

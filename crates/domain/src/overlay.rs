@@ -9,14 +9,14 @@ use crate::{
     rejection::Rejection,
     state::{Node, State},
 };
-use imbl::OrdMap;
-use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
-use types::{
+use holdfast_types::{
     Generation, NodeId,
     overlay::{Announcement, OverlayPlan, Peer},
     plan::NodeRole,
 };
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
 
 /// Events of the overlay. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,10 +9,10 @@ use crate::{
     secrets::Sealed,
     state::State,
 };
+use holdfast_types::{OrgId, Timestamp, limits};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use types::{OrgId, Timestamp, limits};
 
 /// Events of registry logins. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use crate::{
     routes::{ports::PortRefusal, server_names::HostRefusal},
     secrets::SecretRefusal,
 };
-use types::{Name, RequestId, manifest::Unsound};
+use holdfast_types::{Name, RequestId, manifest::Unsound};
 
 /// The rule that forbids a command, with what the caller needs to go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,11 +26,11 @@ pub enum Rejection {
     #[error("{what} is {is}, so it cannot {cannot}")]
     LifeCycle { what: String, is: String, cannot: &'static str },
     #[error("node {node} has {free} of free memory, and the instance needs {wanted}")]
-    NoMemory { node: String, free: types::ByteSize, wanted: types::ByteSize },
+    NoMemory { node: String, free: holdfast_types::ByteSize, wanted: holdfast_types::ByteSize },
     #[error(
         "no node has {wanted} of free memory for a new instance of {process} while the old ones run; to stop them first, set strategy = \"recreate\" under [deploy]"
     )]
-    NoRoomBeside { process: Name, wanted: types::ByteSize },
+    NoRoomBeside { process: Name, wanted: holdfast_types::ByteSize },
     #[error(
         "{process} keeps room for the loss of one host (spare_host), and this leaves too little: {why}; add a node, free memory, or remove spare_host"
     )]
@@ -43,20 +43,20 @@ pub enum Rejection {
         "request {request} is too old: it was made at {made}, and requests made before {horizon} are refused",
         made = request.time()
     )]
-    RequestExpired { request: RequestId, horizon: types::Timestamp },
+    RequestExpired { request: RequestId, horizon: holdfast_types::Timestamp },
     #[error(
         "request {request} was made at {made}, which is in the future: the server's time is {now}",
         made = request.time()
     )]
-    RequestAhead { request: RequestId, now: types::Timestamp },
-    #[error("too many writes within {}, most of them by this token", types::limits::VERDICT_KEPT)]
+    RequestAhead { request: RequestId, now: holdfast_types::Timestamp },
+    #[error("too many writes within {}, most of them by this token", holdfast_types::limits::VERDICT_KEPT)]
     Crowded,
     #[error("{what} is not valid: it {why}")]
     Invalid { what: String, why: &'static str },
     #[error("the token is no longer valid")]
     TokenDead,
     #[error("the join secret expired at {end}; the server's time is {now}")]
-    JoinExpired { end: types::Timestamp, now: types::Timestamp },
+    JoinExpired { end: holdfast_types::Timestamp, now: holdfast_types::Timestamp },
     #[error("the role, password or identity of {0} changed while the request was processed; send it again")]
     AuthorityMoved(Name),
     #[error("this is the last owner of the org: add another owner first")]

@@ -16,10 +16,10 @@ use crate::{
     rejection::Rejection,
     state::{Instance, Release, State},
 };
+use holdfast_types::{DurationMs, EnvId, EventId, InstanceId, Name, NodeId, Timestamp, limits};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use types::{DurationMs, EnvId, EventId, InstanceId, Name, NodeId, Timestamp, limits};
 
 /// Moves are counted in intervals of this length.
 const MINUTE_MS: u64 = 60_000;

@@ -40,13 +40,13 @@ use crate::{
     config::ConfigEvent,
     event::{Actor, Envelope, Event, Role, Subject},
 };
-use imbl::{OrdMap, OrdSet};
-use serde::{Deserialize, Serialize};
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     AppId, DeployId, EnvId, EventId, Generation, InstanceId, Name, NodeId, OrgId, PersonId, ReleaseId,
     RouteId, Timestamp, TokenId, plan::RouteMatch,
 };
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// An organisation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ pub struct State {
     /// another identity since, which only the log itself knows.
     pub cluster: String,
     pub cluster_sequence: u64,
-    /// The newest format of events that may be written: every member reads it. See [`types::limits::EVENT_FORMAT`].
+    /// The newest format of events that may be written: every member reads it. See [`holdfast_types::limits::EVENT_FORMAT`].
     pub format: u32,
     pub orgs: OrdMap<OrgId, Org>,
     pub org_names: OrdMap<Name, OrgId>,

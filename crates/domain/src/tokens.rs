@@ -8,8 +8,8 @@ use crate::{
     state::{Holder, State},
     users::decide::{check_role, find_user, opens_as_owner, owners},
 };
+use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId, limits};
 use serde::{Deserialize, Serialize};
-use types::{Name, NodeId, OrgId, Timestamp, TokenId, limits};
 
 /// A new token. The caller keeps the secret; the log gets its hash.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,9 +14,9 @@ pub use crate::config::view::{
 pub use crate::deploys::view::{DeployHistory, DeployRow, DeployStep};
 
 use crate::event::Envelope;
+use holdfast_types::EventId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use types::EventId;
 
 /// The names of all views, in the order in which they apply an event.
 pub const NAMES: [&str; 2] = [DeployHistory::NAME, Configs::NAME];
@@ -173,7 +173,7 @@ pub struct Mark {
     /// The event.
     pub event: EventId,
     /// When it was written.
-    pub at: types::Timestamp,
+    pub at: holdfast_types::Timestamp,
 }
 
 impl Mark {

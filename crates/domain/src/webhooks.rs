@@ -25,10 +25,10 @@ use crate::{
     state::State,
     volumes::VolumeEvent,
 };
+use holdfast_types::{EventId, Name, NamespacePath, OrgId, Timestamp, WebhookId, limits};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use types::{EventId, Name, NamespacePath, OrgId, Timestamp, WebhookId, limits};
 
 /// A notification channel: a webhook that gets alerts instead of events of configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,8 @@
-//! Sends access logs to the agents of instances ([`types::access_log`]), without the control plane.
+//! Sends access logs to the agents of instances ([`holdfast_types::access_log`]), without the control plane.
 //!
 //! A request never waits for its line. Each agent has a bounded queue, and a task while that has lines.
 
+use holdfast_types::{InstanceId, access_log, limits};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -18,7 +19,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::task::TaskTracker;
-use types::{InstanceId, access_log, limits};
 
 /// The access logs of an edge.
 #[derive(Debug, Default)]

@@ -12,13 +12,13 @@ use crate::{
     ports::Reserved,
     routing_table::{LeftOut, Table},
 };
+use holdfast_types::{Generation, InstanceId, plan::EdgePlan};
 use parking_lot::{Mutex, RwLock};
 use std::sync::{
     Arc, Weak,
     atomic::{AtomicU64, Ordering::Acquire, fence},
 };
 use tokio::{sync::Notify, time::Instant};
-use types::{Generation, InstanceId, plan::EdgePlan};
 
 /// The table in effect, and the state that outlives tables.
 #[derive(Debug)]
@@ -122,5 +122,4 @@ impl ActiveTable {
 }
 
 #[cfg(test)]
-#[path = "active_table_tests.rs"]
 mod tests;

@@ -20,6 +20,10 @@ use crate::{
     http::pool::Pool,
     routing_table::{RouteCounters, Table},
 };
+use holdfast_types::{
+    InstanceId, RouteId, limits,
+    plan::{Backend, EdgePlan},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -32,10 +36,6 @@ use std::{
     },
 };
 use tokio::sync::Notify;
-use types::{
-    InstanceId, RouteId, limits,
-    plan::{Backend, EdgePlan},
-};
 
 /// The backends and counters that outlive tables.
 #[derive(Debug)]

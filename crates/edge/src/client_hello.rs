@@ -9,7 +9,7 @@
 //! - it never panics;
 //! - it skips extensions other than `server_name` by their length, so GREASE, ECH and future extensions work.
 
-use types::{HostName, limits::CLIENT_HELLO};
+use holdfast_types::{HostName, limits::CLIENT_HELLO};
 
 /// The result of reading some bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,5 +228,4 @@ fn host_name(body: &[u8]) -> Result<HostName, Stop> {
 }
 
 #[cfg(test)]
-#[path = "client_hello_tests.rs"]
 mod tests;

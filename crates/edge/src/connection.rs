@@ -21,6 +21,7 @@ use crate::{
     relay::{Side, relay, reset},
     routing_table::{Named, Route, RouteCounters},
 };
+use holdfast_types::{HostName, limits, manifest::ProxyProtocol, proxy_header};
 use socket2::SockRef;
 use std::{
     cell::RefCell,
@@ -32,7 +33,6 @@ use tokio::{
     net::TcpStream,
     time::{Instant, timeout},
 };
-use types::{HostName, limits, manifest::ProxyProtocol, proxy_header};
 
 /// The listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! The edge's connection to the control plane. Traffic does not depend on it.
 
-use api::{ClientError, LeaseAnswer};
 use futures_util::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream::BoxStream};
-use types::{
+use holdfast_api::{ClientError, LeaseAnswer};
+use holdfast_types::{
     Digest,
     history::Held,
     plan::{CertifiedKey, EdgePlan, Lease},
@@ -26,7 +26,7 @@ pub trait ControlLink: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>>;
 }
 
-impl ControlLink for api::NodeClient {
+impl ControlLink for holdfast_api::NodeClient {
     fn plans(&self, held: Held) -> BoxFuture<'_, Result<Plans, ClientError>> {
         self.edge_stream(held).map_ok(StreamExt::boxed).boxed()
     }

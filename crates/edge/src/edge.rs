@@ -13,8 +13,9 @@ use crate::{
     ports::Ports,
     signal::{RaiseOnDrop, Signal},
 };
+use holdfast_rt::{Disk, OsRandom, Random, SimRandom};
+use holdfast_types::{Generation, limits};
 use parking_lot::Mutex;
-use rt::{Disk, OsRandom, Random, SimRandom};
 use std::{
     collections::BTreeSet,
     io,
@@ -29,7 +30,6 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::{Generation, limits};
 
 /// Open files for everything but connections: listeners, the plan, the control plane, the runtime.
 const OTHER_DESCRIPTORS: usize = 256;
@@ -269,7 +269,7 @@ async fn tick() {
 /// Raises the limit of open files, as far as the machine allows: each connection needs two.
 fn raise_open_files(connections: usize) {
     let needed = 2 * connections + OTHER_DESCRIPTORS;
-    let allowed = rt::open_files(needed);
+    let allowed = holdfast_rt::open_files(needed);
     if allowed < needed {
         tracing::warn!(needed, allowed, "the limit of open files is too low for the maximum of connections");
     }

@@ -13,6 +13,7 @@
 
 use crate::{backend::Target, connect, edge::Shared};
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use holdfast_types::limits;
 use parking_lot::Mutex;
 use std::{
     future::pending,
@@ -34,7 +35,6 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use types::limits;
 
 /// The discard service (RFC 863), which hardly anybody runs.
 const PROBE_PORT: u16 = 9;

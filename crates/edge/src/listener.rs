@@ -7,7 +7,8 @@ use crate::{
     connection::{self, Outcome, Source},
     edge::Shared,
 };
-use rt::{Backoff, jittered};
+use holdfast_rt::{Backoff, jittered};
+use holdfast_types::limits;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::{future::poll_fn, io, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration};
 use tokio::{
@@ -15,7 +16,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 use tokio_util::sync::CancellationToken;
-use types::limits;
 
 /// How long a connection may be idle before TCP checks whether the peer is still there.
 pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);

@@ -11,8 +11,9 @@ use crate::{
     listener,
     routing_table::{Route, Table},
 };
+use holdfast_rt::metrics::Page;
+use holdfast_types::{limits, manifest::RouteMode};
 use parking_lot::Mutex;
-use rt::metrics::Page;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -22,7 +23,6 @@ use std::{
     },
 };
 use tokio_util::sync::CancellationToken;
-use types::{limits, manifest::RouteMode};
 
 /// The status codes of requests that get no route.
 const REFUSALS: [u16; 4] = [400, 404, 421, 501];
@@ -97,7 +97,7 @@ pub async fn serve(shared: Arc<Shared>, address: SocketAddr, stop: CancellationT
         // Set once: this task is the only one that binds.
         let _ = shared.metrics_address.set(bound);
     }
-    stop.run_until_cancelled(rt::metrics::serve(listener, move || render(&shared))).await;
+    stop.run_until_cancelled(holdfast_rt::metrics::serve(listener, move || render(&shared))).await;
 }
 
 /// All metrics of the edge.

@@ -12,9 +12,13 @@ use crate::{
     plan_store::{Accepted, PlanStore, Refused},
     ports::Reserved,
 };
-use api::ClientError;
 use futures_util::StreamExt;
-use rt::{Backoff, jittered};
+use holdfast_api::ClientError;
+use holdfast_rt::{Backoff, jittered};
+use holdfast_types::{
+    limits,
+    plan::{EdgePlan, HttpListeners, Lease, Listening, NodeRole},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -26,10 +30,6 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use types::{
-    limits,
-    plan::{EdgePlan, HttpListeners, Lease, Listening, NodeRole},
-};
 
 /// After so many leases in a row that were answered with a newer generation than the one held, the stream of plans is
 /// considered broken and opened again.

@@ -9,14 +9,14 @@
 //! The file also has the ports and names that servers have reserved. It is a [`Slot`] with JSON content: see [`Stored`].
 
 use crate::ports::Reserved;
-use rt::{Disk, Slot, SlotError};
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, path::Path, sync::Arc};
-use types::{
+use holdfast_rt::{Disk, Slot, SlotError};
+use holdfast_types::{
     Generation, HostName,
     history::{Held, Misfit, follows},
     plan::EdgePlan,
 };
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 const FILE: &str = "edge-plan";
 const FORMAT: u32 = 1;
@@ -187,5 +187,4 @@ fn decode(bytes: &[u8], path: &Path) -> Result<Stored<EdgePlan>, OpenError> {
 }
 
 #[cfg(test)]
-#[path = "plan_store_tests.rs"]
 mod tests;

@@ -4,6 +4,7 @@
 //! clients would send their tokens to an app. The edge knows some of these ports itself, and servers send the others,
 //! and their host names.
 
+use holdfast_types::{HostName, limits};
 use parking_lot::Mutex;
 use socket2::{Socket, Type};
 use std::{
@@ -12,7 +13,6 @@ use std::{
     io::{self, BufRead, BufReader, Read},
 };
 use tokio::sync::watch;
-use types::{HostName, limits};
 
 /// The kernel's lists of TCP sockets.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];

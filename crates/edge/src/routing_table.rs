@@ -13,7 +13,13 @@ use crate::{
     connect::FirstSpeakers,
     ports::Reserved,
 };
-use rt::metrics::Histogram;
+use holdfast_rt::metrics::Histogram;
+use holdfast_types::{
+    EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
+    history::Held,
+    manifest::{HttpOptions, HttpVersion, ProxyProtocol},
+    plan::{Backend, EdgePlan, RouteMatch},
+};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
@@ -23,12 +29,6 @@ use std::{
     },
 };
 use tokio::sync::Notify;
-use types::{
-    EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
-    history::Held,
-    manifest::{HttpOptions, HttpVersion, ProxyProtocol},
-    plan::{Backend, EdgePlan, RouteMatch},
-};
 
 /// All routes of one plan.
 #[derive(Debug)]

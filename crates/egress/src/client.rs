@@ -1,6 +1,7 @@
 //! The HTTP client for URLs from users.
 
 use crate::{Policy, certificates::Verifier, network::is_private};
+use holdfast_types::with_dates;
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 use parking_lot::Mutex;
@@ -16,7 +17,6 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, OnceLock},
 };
-use types::with_dates;
 
 /// A URL is not allowed. The messages contain only information from the URL, because its author may read them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

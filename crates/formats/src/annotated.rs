@@ -3,9 +3,9 @@
 //! A JSON value that looks like such an object is written as the value of one, so that it is read back unchanged.
 
 use crate::{Fields, kind};
+use holdfast_types::{Name, ValueKind};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
-use types::{Name, ValueKind};
 
 /// A value with its type and description.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -9,10 +9,10 @@
 //! otherwise they are left out, with a comment.
 
 use crate::{Fault, Fields, Unwritable, Written, number};
-use api::shell::variable;
+use holdfast_api::shell::variable;
+use holdfast_types::ValueKind;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
-use types::ValueKind;
 
 /// Begins the comment above a value for a shell; also makes [`read`] parse it like a shell.
 const FOR_SHELL: &str = "# Only a POSIX shell reads ";

@@ -1,14 +1,14 @@
 //! JSON, without duplicate keys, and with exact or marked integers.
 
 use crate::{Fault, Fields, Read, Respelled, with_lines};
-use api::exact_json;
+use holdfast_api::exact_json;
+use holdfast_types::{json_numbers, long_numbers};
 use serde::{
     Deserialize, Deserializer,
     de::{Error as _, MapAccess, SeqAccess, Visitor},
 };
 use serde_json::Value as Json;
 use std::fmt;
-use types::{json_numbers, long_numbers};
 
 pub(crate) fn read(text: &str) -> Result<Read, Fault> {
     let read: Result<Whole, serde_json::Error> = exact_json::read(text.as_bytes());

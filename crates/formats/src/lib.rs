@@ -23,9 +23,9 @@ pub use annotated::{Annotated, is_annotated};
 pub use levels::levels;
 pub use number::number;
 
+use holdfast_types::ValueKind;
 use serde_json::{Map, Value as Json};
 use std::{fmt, str::FromStr};
-use types::ValueKind;
 
 /// The format of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub type Fields = Map<String, Json>;
 /// A parsed document.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Read {
-    /// Its values. Integers of JSON that do not fit into 64 bits are marked, see [`api::exact_json`].
+    /// Its values. Integers of JSON that do not fit into 64 bits are marked, see [`holdfast_api::exact_json`].
     pub fields: Fields,
     /// Numbers and booleans that would be written differently.
     pub respelled: Vec<Respelled>,

@@ -6,9 +6,9 @@
 
 use crate::{Fault, Fields, Read, Respelled, number};
 use granit_parser::{Event, Marker, Parser, ScalarStyle, Tag};
+use holdfast_types::limits;
 use serde_json::{Number, Value as Json};
 use std::{borrow::Cow, collections::BTreeMap, fmt::Write as _};
-use types::limits;
 
 /// The maximum length of a simple key in bytes: parsers look for its colon within 1024 characters. A longer one is written
 /// with a question mark.

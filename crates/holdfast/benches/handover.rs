@@ -2,7 +2,7 @@
 //! through the edge to the first that the new one took. Podman does the same beside it with `podman stop && podman run`, a
 //! directory, and the host's own network. Needs what the agent needs, and `podman`. Writes `handover.json`.
 
-use demo::{Database, Platform, image::run, wait_for};
+use holdfast_testkit::{Database, Platform, image::run, wait_for};
 use std::{
     fs,
     io::{Read as _, Write as _},
@@ -73,8 +73,7 @@ fn median(mut figures: Vec<f64>) -> f64 {
 fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
     let (layout, data) = (dir.join("images"), dir.join("data"));
     DATABASE.build(&layout).expect("an image");
-    let mut platform = Platform::new(Path::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast"))), dir)
-        .expect("a platform");
+    let mut platform = Platform::new(&holdfast_testkit::program(), dir).expect("a platform");
     platform.start().expect("it starts");
     let apply = |release: usize| {
         let manifest = DATABASE.manifest(&layout, platform.tcp_port(), &release.to_string());
@@ -121,5 +120,5 @@ fn main() {
         "gap_podman_ms": peers,
         "gap_ratio": (ours / peers * 100.0).round() / 100.0,
     });
-    demo::bench::report("handover", &report);
+    holdfast_testkit::bench::report("handover", &report);
 }

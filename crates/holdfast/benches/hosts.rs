@@ -5,7 +5,7 @@
 //!   implementation between two machines without Holdfast. The two take turns in short rounds; a ratio is the median of
 //!   the ratios of all rounds.
 
-use demo::{
+use holdfast_testkit::{
     Failure, Hosts, Outcome, Process, Site, Tally, image,
     net::{Host, Net},
     wait_for,
@@ -45,14 +45,14 @@ fn main() -> Outcome {
             _ => with_links(latency)?,
         };
     }
-    demo::bench::report("hosts", &report);
+    holdfast_testkit::bench::report("hosts", &report);
     Ok(())
 }
 
 /// Measures on a new cluster of three hosts, each with one instance.
 fn with_site<T>(measure: impl FnOnce(&mut Site) -> Outcome<T>) -> Outcome<T> {
     let dir = tempfile::Builder::new().prefix("holdfast-hosts-").tempdir().expect("a directory");
-    let mut site = Site::new(Path::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast"))), dir.path())?;
+    let mut site = Site::new(&holdfast_testkit::program(), dir.path())?;
     site.hosts.start_all()?;
     site.wait_linked()?;
     site.hosts.apply(&site.manifest("v1", ""), &[])?.executed()?;
@@ -137,7 +137,7 @@ impl Link {
             let namespace = |at| Some(format!("/proc/{}/ns/net", hosts.running(at).first()?.main().pid));
             let rows = hosts.instances("demo").ok()?;
             let ipv6 = rows.iter().find(|row| row["node"] == "h2")?["address"].as_str()?.to_owned();
-            let table = demo::table_of(&hosts.data(2).join("agent"));
+            let table = holdfast_testkit::table_of(&hosts.data(2).join("agent"));
             let map = hosts.host(2).shell(&format!("nft list map inet {table} to_local")).ok()?;
             let ipv4 = word_after(&map, "elements = { ")?.to_owned();
             Some(Self { client: namespace(1)?, server: namespace(2)?, ipv4, ipv6 })

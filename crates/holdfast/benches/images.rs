@@ -3,7 +3,7 @@
 //! it, from `podman pull` to the first answer of `podman run`, with the host's own network. Both pull from a registry
 //! on loopback. Needs what the agent needs, and `podman`. Writes `images.json`.
 
-use demo::{Debian, Platform, Registry, Role, free_ports, get_plain};
+use holdfast_testkit::{Debian, Platform, Registry, Role, free_ports, get_plain};
 use std::{
     fs,
     os::unix::fs::MetadataExt,
@@ -100,7 +100,7 @@ fn wait_for(port: u16, release: usize, begun: Instant) -> f64 {
 }
 
 fn holdfast(dir: &Path, registry: &str, port: u16) -> Figures {
-    let binary = Path::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast")));
+    let binary = &holdfast_testkit::program();
     let mut platform = Platform::new(binary, dir).expect("a platform");
     platform.start().expect("it starts");
     let (images, route) = (platform.data(Role::Agent).join("images"), platform.tcp_port());
@@ -197,5 +197,5 @@ fn main() {
         "small_layer_disk_bytes": grows(&ours),
         "small_layer_podman_disk_bytes": grows(&peers),
     });
-    demo::bench::report("images", &report);
+    holdfast_testkit::bench::report("images", &report);
 }

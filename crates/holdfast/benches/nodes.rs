@@ -3,10 +3,17 @@
 //! poll for the overlay's plan and report links at the pace of real ones; they run nothing. Needs `umoci`. Writes
 //! `nodes.json`.
 
-use api::{EnrolRequest, Link, NodeClient, NodeMessage, OverlayReport};
-use demo::{Platform, Role, Stamp, wait_for};
 use futures_util::StreamExt as _;
-use rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_api::{EnrolRequest, Link, NodeClient, NodeMessage, OverlayReport};
+use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_testkit::{Platform, Role, Stamp, wait_for};
+use holdfast_types::{
+    ByteSize, MilliCpu, RequestId,
+    history::Held,
+    limits,
+    overlay::Announcement,
+    plan::{Capacity, Change, Lease, NodePlan, NodeRole, Transition},
+};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
@@ -19,13 +26,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{runtime::Runtime, sync::watch};
-use types::{
-    ByteSize, MilliCpu, RequestId,
-    history::Held,
-    limits,
-    overlay::Announcement,
-    plan::{Capacity, Change, Lease, NodePlan, NodeRole, Transition},
-};
 
 /// How long the server rests: every node reports its links at least once in this time.
 const REST: Duration = Duration::from_secs(60);
@@ -173,9 +173,7 @@ struct Cluster {
 
 impl Cluster {
     fn start(dir: &Path) -> Self {
-        let mut platform =
-            Platform::new(Path::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast"))), dir)
-                .expect("a platform");
+        let mut platform = Platform::new(&holdfast_testkit::program(), dir).expect("a platform");
         // The defaults. No route has a host name, so no certificate is ordered.
         let lease = limits::NODE_LEASE.to_string();
         platform.serve_with(&["--node-lease", &lease, "--acme-directory", "https://127.0.0.1:1/"]);
@@ -257,7 +255,9 @@ impl Cluster {
              [processes.web]\nmemory = \"64Mi\"\nreplicas = 3\ncommand = [\"/web\"]\n\
              ports = [{{ name = \"web\", port = 8080 }}]\n"
         );
-        self.cost(|| drop(self.platform.apply(&manifest).and_then(demo::Cli::executed).expect("a deploy")))
+        self.cost(|| {
+            drop(self.platform.apply(&manifest).and_then(holdfast_testkit::Cli::executed).expect("a deploy"))
+        })
     }
 }
 
@@ -265,7 +265,7 @@ fn measure(nodes: usize) -> Value {
     let dir = tempfile::tempdir().expect("a directory");
     let image = dir.path().join("image").display().to_string();
     let make = format!("umoci init --layout {image} && umoci new --image {image}:v1");
-    demo::image::run(std::process::Command::new("sh").args(["-c", &make])).expect("an image");
+    holdfast_testkit::image::run(std::process::Command::new("sh").args(["-c", &make])).expect("an image");
     let mut cluster = Cluster::start(dir.path());
     let pin = cluster.text(&["cluster", "status", "--json"], "/fingerprint");
     let url = format!("{}#{pin}", cluster.platform.url().replace("http:", "https:"));
@@ -302,7 +302,7 @@ fn measure(nodes: usize) -> Value {
 
 fn main() {
     let named = std::env::var("HOLDFAST_BENCH_NODES").map(|nodes| vec![nodes.parse().expect("a number")]);
-    rt::open_files(limits::SERVER_CONNECTIONS);
+    holdfast_rt::open_files(limits::SERVER_CONNECTIONS);
     let rows: Vec<_> = named.unwrap_or(vec![10, 1000]).into_iter().map(measure).collect();
-    demo::bench::report("nodes", &rows.into());
+    holdfast_testkit::bench::report("nodes", &rows.into());
 }

@@ -2,7 +2,7 @@
 //! *ready*, and until its agent and its edge run as well. Eleven starts, each in a directory of its own; needs
 //! what the agent needs (root, the container runtime). Writes `start.json`.
 
-use demo::{Process, free_ports, get_plain};
+use holdfast_testkit::{Process, free_ports, get_plain};
 use std::{
     process::Command,
     time::{Duration, Instant},
@@ -17,7 +17,7 @@ fn start() -> (f64, f64) {
     let dir = tempfile::Builder::new().prefix("holdfast-start-").tempdir().expect("a directory");
     let [api, tls, agent, edge] = free_ports().expect("ports");
     let at = |port: u16| format!("127.0.0.1:{port}");
-    let mut command = Command::new(demo::bench::program(env!("CARGO_BIN_EXE_holdfast")));
+    let mut command = Command::new(holdfast_testkit::program());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
         command.env_remove(name);
     }
@@ -59,5 +59,5 @@ fn main() {
         "all_roles_median_ms": all[STARTS / 2].round(),
         "all_roles_worst_ms": all[STARTS - 1].round(),
     });
-    demo::bench::report("start", &report);
+    holdfast_testkit::bench::report("start", &report);
 }

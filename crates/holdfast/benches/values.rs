@@ -10,21 +10,13 @@
 //!
 //! With `HOLDFAST_BEFORE=PROGRAM`, the peer is one server of that earlier Holdfast instead of etcd.
 
-#[allow(dead_code, reason = "shared with the tests, which use all of it")]
-#[path = "../tests/cluster/scene.rs"]
-mod scene;
-#[allow(dead_code, reason = "shared with the tests, which use all of it")]
-#[path = "../tests/cluster/wire.rs"]
-mod wire;
-
-use api::{Client, NamespaceRequest, NamespaceSettings, TokenRequest, TokenRole, routes};
-use demo::net;
-use demo::{Process, free_ports, get_plain, wait_for};
-use net::Host;
-use rt::{Clock, OsRandom, Random, SystemClock};
-use scene::Cluster;
+use holdfast_api::{Client, NamespaceRequest, NamespaceSettings, TokenRequest, TokenRole, routes};
+use holdfast_rt::{Clock, OsRandom, Random, SystemClock};
+use holdfast_testkit::cluster::Cluster;
+use holdfast_testkit::net::Host;
+use holdfast_testkit::{Process, free_ports, get_plain, wait_for};
+use holdfast_types::{DurationMs, Name, RequestId};
 use std::{fmt::Write as _, fs, path::Path, process::Command, time::Duration};
-use types::{DurationMs, Name, RequestId};
 
 /// Runs of each kind; the median counts.
 const RUNS: usize = 5;
@@ -59,7 +51,7 @@ fn main() {
     // Not in memory: both write to the disk that holds the build.
     let below = std::env::current_dir().expect("a directory");
     let dir = tempfile::Builder::new().prefix("bench-values-").tempdir_in(below).expect("a directory");
-    let (holdfast, own) = start_holdfast(demo::bench::program(env!("CARGO_BIN_EXE_holdfast")), dir.path());
+    let (holdfast, own) = start_holdfast(&holdfast_testkit::program().to_string_lossy(), dir.path());
     let before = std::env::var("HOLDFAST_BEFORE").ok();
     let (name, (peer, theirs), [put, get]) = match &before {
         None => ("etcd", start_etcd(dir.path()), ["etcd-put.lua", "etcd-get.lua"]),
@@ -90,7 +82,7 @@ fn main() {
         "seconds_each": SECONDS,
         "figures": rows,
     });
-    demo::bench::report("values", &report);
+    holdfast_testkit::bench::report("values", &report);
 }
 
 fn compared([own, theirs]: [Found; 2], peer: &str) -> serde_json::Value {

@@ -9,8 +9,9 @@
 //! With `HOLDFAST_BEFORE=PROGRAM`, the peer is that earlier Holdfast instead of etcd.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use demo::{Process, free_ports, wait_for};
-use rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_testkit::{Process, free_ports, wait_for};
+use holdfast_types::{RequestId, limits};
 use serde_json::{Value, json};
 use std::{
     io::{Read, Write},
@@ -28,7 +29,6 @@ use tokio::{
     runtime::{Builder, Runtime},
     task::JoinHandle,
 };
-use types::{RequestId, limits};
 
 const KEY: &str = "watched";
 const SIZES: [usize; 2] = [1_000, 10_000];
@@ -316,7 +316,7 @@ fn report(rows: &[Value]) {
         "values_in_each": ROUNDS,
         "sizes": rows,
     });
-    demo::bench::report("watch", &report);
+    holdfast_testkit::bench::report("watch", &report);
 }
 
 fn main() {
@@ -325,7 +325,7 @@ fn main() {
         return;
     }
     let (most, files) = (SIZES[SIZES.len() - 1], SIZES[SIZES.len() - 1] + BESIDE);
-    let allowed = rt::open_files(files);
+    let allowed = holdfast_rt::open_files(files);
     assert!(
         allowed >= files,
         "{most} watchers need {files} open files, and this process may have {allowed}: raise it with ulimit -n"
@@ -333,8 +333,7 @@ fn main() {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let mut rows = Vec::new();
     for watchers in SIZES {
-        let own =
-            measure(&runtime, Side::holdfast(demo::bench::program(env!("CARGO_BIN_EXE_holdfast"))), watchers);
+        let own = measure(&runtime, Side::holdfast(&holdfast_testkit::program().to_string_lossy()), watchers);
         if let Ok(program) = std::env::var("HOLDFAST_BEFORE") {
             let before = measure(&runtime, Side::holdfast(&program), watchers);
             rows.push(json!({ "watchers": watchers, "holdfast": own.shown(), "before": before.shown() }));

@@ -5,19 +5,8 @@
 //! Nothing that was acknowledged may be lost and no request may have run twice: afterwards every
 //! request is looked for in the log of every member.
 
-#[allow(dead_code, reason = "shared with the tests, which use all of it")]
-#[path = "../tests/cluster/ledger.rs"]
-mod ledger;
-#[allow(dead_code, reason = "shared with the tests, which use all of it")]
-#[path = "../tests/cluster/scene.rs"]
-mod scene;
-#[allow(dead_code, reason = "shared with the tests, which use all of it")]
-#[path = "../tests/cluster/wire.rs"]
-mod wire;
-
-use demo::net;
-use ledger::{Ledger, Writers};
-use scene::Cluster;
+use holdfast_testkit::cluster::Cluster;
+use holdfast_testkit::cluster::ledger::{Ledger, Writers};
 use std::time::{Duration, Instant};
 
 const KILLS: usize = 50;
@@ -58,7 +47,7 @@ fn main() {
         "acknowledged_and_lost": 0,
         "run_twice": 0,
     });
-    demo::bench::report("write-gap", &report);
+    holdfast_testkit::bench::report("write-gap", &report);
 }
 
 /// Kills the leader under load, and brings it back. The gap, and what clients were told.

@@ -7,9 +7,9 @@ use crate::{
     manifest::ManifestError,
     output::{self, Form},
 };
-use api::{ClientError, Code, Outcome, Problem};
+use holdfast_api::{ClientError, Code, Outcome, Problem};
+use holdfast_types::RequestId;
 use std::process::ExitCode;
-use types::RequestId;
 
 /// Why a command has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

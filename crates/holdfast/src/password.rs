@@ -2,14 +2,14 @@
 //! process of the machine can read.
 
 use crate::failure::Failure;
-use api::Password;
+use holdfast_api::Password;
+use holdfast_types::limits;
 use rustix::termios::{self, LocalModes, OptionalActions};
 use std::{
     fs::File,
     io::{BufRead, BufReader, IsTerminal, Write as _},
     os::fd::AsFd,
 };
-use types::limits;
 
 /// Asks once.
 pub fn ask(prompt: &str) -> Result<Password, Failure> {

@@ -51,7 +51,7 @@ impl Drop for Server {
 }
 
 fn free_address() -> String {
-    let [port] = demo::free_ports().expect("a port");
+    let [port] = holdfast_testkit::free_ports().expect("a port");
     format!("127.0.0.1:{port}")
 }
 
@@ -228,7 +228,7 @@ fn a_member_logs_in_on_the_command_line_and_is_out_when_it_is_removed() {
 #[test]
 fn a_server_that_others_reach_serves_tls_and_is_known_by_its_fingerprint() {
     let dir = tempfile::tempdir().expect("a directory");
-    let [port] = demo::free_ports().expect("a port");
+    let [port] = holdfast_testkit::free_ports().expect("a port");
     let server = Server::start(dir.path(), &format!("0.0.0.0:{port}"));
     let (code, err) = said(&mut holdfast(dir.path(), &["wait", "ready", "--timeout", "20s"]));
     assert_eq!(code, 0, "the saved context has the fingerprint: {err}");

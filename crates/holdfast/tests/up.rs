@@ -4,7 +4,7 @@
 //! One test deploys containers and needs what `failure_model.rs` needs; the others run the server and
 //! the edge only.
 
-use demo::{
+use holdfast_testkit::{
     Authority, Manifest, Process, Running, Stamp, Target, clear_host, free_ports, get_blocking, get_plain,
     image::{Behaviour, Recipe, build},
     kill, wait_for,

@@ -3,7 +3,7 @@
 //! `promtool` (Debian's package `prometheus`) reads them as Prometheus does. A real `up`, with backups,
 //! says which figures there are; rules and dashboard may read no others. Needs root, as agents do.
 
-use demo::{Process, free_ports, get_plain, wait_for};
+use holdfast_testkit::{Process, free_ports, get_plain, wait_for};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -276,7 +276,7 @@ impl Drop for Scene {
         if let Some(up) = self.up.take() {
             up.terminate(SOON).ok();
         }
-        demo::clear_host(self.dir.path()).ok();
+        holdfast_testkit::clear_host(self.dir.path()).ok();
     }
 }
 

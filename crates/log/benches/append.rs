@@ -13,14 +13,14 @@ use holdfast_log::{
     cluster::{self, Alone, ClusterLog},
     wal::{Options, RawEntry, Wal},
 };
-use rt::{Disk, RealDisk, ThreadSpawner};
+use holdfast_rt::{Disk, RealDisk, ThreadSpawner};
+use holdfast_types::{EventId, NodeId, Term};
 use std::{
     fs,
     path::Path,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use types::{EventId, NodeId, Term};
 
 const RUNS: usize = 5;
 const RUN: Duration = Duration::from_secs(1);
@@ -68,7 +68,7 @@ fn bare(dir: &Path, together: usize) -> f64 {
 fn open_cluster(dir: &Path) -> ClusterLog {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     Wal::create(&disk, dir, "bench", NodeId::from_u128(1)).expect("creates");
-    let fatal = Box::new(|error: &rt::DiskError| panic!("{error}"));
+    let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
     let options = cluster::Options::default();
     let opened = ClusterLog::open(disk, dir, options, &ThreadSpawner, Arc::new(Alone), fatal);
     let log = opened.expect("opens").0;

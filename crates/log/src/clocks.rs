@@ -4,8 +4,8 @@
 //! clocks the middle one, of a single one its own, and if only two of three are known, the earlier. It is
 //! known wherever a leader can lead, and one wrong clock neither advances it nor holds it back.
 
+use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{DurationMs, NodeId, Timestamp, limits};
 
 /// The clocks of a cluster at one moment, as one member knows them.
 #[derive(Clone, Debug, PartialEq, Eq)]

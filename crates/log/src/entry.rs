@@ -4,8 +4,8 @@
 //! are numbered across entries, so these leave no gap in the event ids.
 
 use bytes::Bytes;
+use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use sha2::{Digest, Sha256};
-use types::{Epoch, EventId, Index, NodeId, Term};
 
 /// The hash over an entry and the hash of the one before it.
 pub type Chain = [u8; 32];

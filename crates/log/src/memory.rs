@@ -8,12 +8,12 @@ use crate::{
     entry::{self, EntryHeader},
     traits::{check_batch, one_read},
 };
+use holdfast_types::{Epoch, EventId, Index, NodeId, Term, limits};
 use std::{
     collections::VecDeque,
     sync::{Mutex, MutexGuard},
 };
 use tokio::sync::watch;
-use types::{Epoch, EventId, Index, NodeId, Term, limits};
 
 /// A log without a disk.
 #[derive(Debug)]

@@ -4,6 +4,7 @@
 
 use crate::Clocks;
 use bytes::Bytes;
+use holdfast_types::{Epoch, EventId, Index, Term, limits};
 use std::{
     future::Future,
     io,
@@ -13,7 +14,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::{oneshot, watch};
-use types::{Epoch, EventId, Index, Term, limits};
 
 /// An event in the log. Its content is opaque.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) fn one_read<'r>(records: impl Iterator<Item = &'r Record>) -> usize {
     fits.count()
 }
 
-/// Events that are written atomically: at least one, and at most [`types::limits::BATCH_BYTES`] including the
+/// Events that are written atomically: at least one, and at most [`holdfast_types::limits::BATCH_BYTES`] including the
 /// record header.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
@@ -99,7 +99,7 @@ pub enum AppendError {
         /// The limit.
         limit: usize,
     },
-    /// [`types::limits::BATCHES_IN_FLIGHT`] batches are waiting. Try again later.
+    /// [`holdfast_types::limits::BATCHES_IN_FLIGHT`] batches are waiting. Try again later.
     #[error("{waiting} batches are waiting, the maximum")]
     Busy {
         /// How many are waiting.
@@ -145,7 +145,7 @@ pub enum ReadError {
     },
     /// The disk failed.
     #[error("cannot read the log")]
-    Disk(#[source] rt::DiskError),
+    Disk(#[source] holdfast_rt::DiskError),
 }
 
 /// Why a snapshot was not saved or loaded. Appends and reads still work.
@@ -164,7 +164,7 @@ pub enum SnapshotError {
     Content(#[source] io::Error),
     /// The disk failed.
     #[error("the disk failed under the snapshot")]
-    Disk(#[source] rt::DiskError),
+    Disk(#[source] holdfast_rt::DiskError),
     /// The snapshot was saved, but segments before it could not be archived.
     #[error("the snapshot is saved, but segments behind it could not be sealed: {why}")]
     Seal {
@@ -214,7 +214,7 @@ pub trait Log: Send + Sync + 'static {
 
     /// Whether every member reads events of this format.
     fn all_read(&self, format: u32) -> bool {
-        format <= types::limits::EVENT_FORMAT
+        format <= holdfast_types::limits::EVENT_FORMAT
     }
 
     /// Queues a batch; the future resolves when it is durable.
@@ -226,7 +226,7 @@ pub trait Log: Send + Sync + 'static {
     fn append(&self, expected: EventId, batch: Batch) -> AppendFuture;
 
     /// Up to `max_events` durable events after the cursor, in order, without gaps, from the
-    /// archive too. They are fewer where they would have more than [`types::limits::READ_BYTES`],
+    /// archive too. They are fewer where they would have more than [`holdfast_types::limits::READ_BYTES`],
     /// and none only when the cursor is at the head. May read from disk: call it where blocking is
     /// allowed.
     fn read(&self, after: EventId, max_events: usize) -> Result<Vec<Record>, ReadError>;

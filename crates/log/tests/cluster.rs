@@ -6,8 +6,8 @@
     reason = "real members on real threads: a test waits for them in real time"
 )]
 
-mod conformance_suite;
-mod in_process;
+use crate::conformance_suite;
+use crate::in_process;
 
 use bytes::Bytes;
 use conformance_suite as conformance;
@@ -19,8 +19,9 @@ use holdfast_log::{
     },
     wal::{self, Wal},
 };
+use holdfast_rt::{Disk, RealDisk, SimDisk, ThreadSpawner};
+use holdfast_types::{EventId, NodeId};
 use in_process::{Board, ELECTION, HEARTBEAT, Line, PATIENCE, event, id, soon};
-use rt::{Disk, RealDisk, SimDisk, ThreadSpawner};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -28,7 +29,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::watch;
-use types::{EventId, NodeId};
 
 const NAME: &str = "a test";
 

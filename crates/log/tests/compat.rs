@@ -12,13 +12,13 @@ use holdfast_log::{
     Kind, Record,
     wal::{self, Options, RawEntry, Vote, Wal, epoch_payload},
 };
-use rt::{Disk, RealDisk};
+use holdfast_rt::{Disk, RealDisk};
+use holdfast_types::{EventId, NodeId, Term};
 use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{EventId, NodeId, Term};
 
 fn kept() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/v1")

@@ -1,14 +1,14 @@
 //! Every log keeps the same promises. Clusters of several members: `cluster.rs`.
 
-mod alone;
-mod conformance_suite;
+use crate::alone;
+use crate::conformance_suite;
 
 use alone::open;
 use conformance_suite as conformance;
 use holdfast_log::{Batch, Log, MemoryLog, Record, cluster::ClusterLog, wal::Options};
-use rt::SimDisk;
+use holdfast_rt::SimDisk;
+use holdfast_types::EventId;
 use std::sync::Arc;
-use types::EventId;
 
 /// Everything small, so that segments rotate, nothing is served from memory, and much is archived.
 fn tight() -> Options {

@@ -5,24 +5,24 @@
     reason = "real members on real threads: a test waits for them in real time"
 )]
 
-mod hooked_disk;
-mod in_process;
+use crate::hooked_disk;
+use crate::in_process;
 
 use holdfast_log::{
     Log,
     cluster::{Alone, ClusterLog, Member, Options},
     wal::{OpenError, Wal},
 };
+use holdfast_rt::{Disk, DiskError, Operation, SimDisk, ThreadSpawner};
+use holdfast_types::{ByteSize, EventId, NodeId};
 use hooked_disk::HookedDisk;
 use in_process::{Board, ELECTION, HEARTBEAT, Line, PATIENCE, event, id, soon};
-use rt::{Disk, DiskError, Operation, SimDisk, ThreadSpawner};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{Arc, Condvar, Mutex},
     time::{Duration, Instant},
 };
-use types::{ByteSize, EventId, NodeId};
 
 const NAME: &str = "faults";
 const DIR: &str = "/log";

@@ -5,12 +5,12 @@ use holdfast_log::{
     Kind, Record,
     wal::{self, OpenError, Options, RawEntry, Wal, epoch_payload},
 };
-use rt::{Disk, SimDisk};
+use holdfast_rt::{Disk, SimDisk};
+use holdfast_types::{EventId, Index, NodeId, Term};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{EventId, Index, NodeId, Term};
 
 const DIR: &str = "/log";
 
@@ -281,7 +281,7 @@ fn a_newer_format_is_refused_and_says_what_to_do() {
 #[test]
 fn a_second_opener_is_told_who_has_the_log() {
     let dir = tempfile::tempdir().expect("a directory");
-    let disk: Arc<dyn Disk> = Arc::new(rt::RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(holdfast_rt::RealDisk);
     Wal::create(&disk, dir.path(), "locks", NODE).expect("creates");
     let (wal, _) = Wal::open(disk.clone(), dir.path(), small()).expect("opens");
     let error = Wal::open(disk.clone(), dir.path(), small()).expect_err("is in use");

@@ -5,9 +5,9 @@ use holdfast_log::{
     Head,
     wal::{Entries, EntriesError, ExportedEntry, NewLog, NewLogError, Options, RawEntry, Wal},
 };
-use rt::{Disk, Fault, SimDisk};
+use holdfast_rt::{Disk, Fault, SimDisk};
+use holdfast_types::{EventId, Index, NodeId, Term};
 use std::{path::Path, sync::Arc};
-use types::{EventId, Index, NodeId, Term};
 
 const DIR: &str = "/log";
 const NODE: NodeId = NodeId::from_u128(1);

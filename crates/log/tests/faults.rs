@@ -1,7 +1,7 @@
 //! The log on a disk that fails: what is answered, what goes on, what stops.
 
-mod alone;
-mod conformance_suite;
+use crate::alone;
+use crate::conformance_suite;
 
 use alone::{DIR, Deaths, open as open_with};
 use bytes::Bytes;
@@ -11,9 +11,9 @@ use holdfast_log::{
     cluster::ClusterLog,
     wal::{GroupError, Options, RawEntry, Wal},
 };
-use rt::{Disk, Fault, Operation, SimDisk};
+use holdfast_rt::{Disk, Fault, Operation, SimDisk};
+use holdfast_types::{EventId, NodeId, Term};
 use std::{path::Path, sync::Arc};
-use types::{EventId, NodeId, Term};
 
 fn small() -> Options {
     Options { segment_bytes: 2048, reserve_bytes: 256, recent_bytes: 0, ..Options::default() }

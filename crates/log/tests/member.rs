@@ -14,7 +14,8 @@ use holdfast_log::{
         Wal, epoch_payload,
     },
 };
-use rt::{Disk, DiskError, Fault, Operation, SimDisk, ThreadSpawner};
+use holdfast_rt::{Disk, DiskError, Fault, Operation, SimDisk, ThreadSpawner};
+use holdfast_types::{Epoch, EventId, Index, NodeId, Term, limits};
 use std::{
     path::Path,
     sync::{
@@ -23,7 +24,6 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use types::{Epoch, EventId, Index, NodeId, Term, limits};
 
 const DIR: &str = "/log";
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -546,7 +546,7 @@ fn a_directory_that_members_refuse_at_once_is_marked_before_the_process_ends() {
         let refuse = || {
             together.wait();
             log.refused("it runs twice");
-            assert!(rt::Disk::read(&disk, &Path::new(DIR).join("refused")).is_ok(), "seed {seed}");
+            assert!(holdfast_rt::Disk::read(&disk, &Path::new(DIR).join("refused")).is_ok(), "seed {seed}");
         };
         std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(refuse))));
     }

@@ -1,13 +1,14 @@
 //! A writer that panics: no caller hangs, and the process is told to exit.
 #![allow(clippy::disallowed_methods, reason = "it waits for a real thread")]
 
-mod alone;
-mod hooked_disk;
+use crate::alone;
+use crate::hooked_disk;
 
 use bytes::Bytes;
 use holdfast_log::{AppendError, Batch, Log, wal::Options};
+use holdfast_rt::{Operation, SimDisk};
+use holdfast_types::EventId;
 use hooked_disk::HookedDisk;
-use rt::{Operation, SimDisk};
 use std::{
     sync::{
         Arc,
@@ -15,7 +16,6 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use types::EventId;
 
 #[test]
 fn a_writer_that_panics_ends_the_process() {

@@ -6,7 +6,7 @@
     reason = "real members on real threads: a test waits for them in real time"
 )]
 
-mod in_process;
+use crate::in_process;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -18,14 +18,14 @@ use holdfast_log::{
     },
     wal::{self, Repaired, Wal},
 };
+use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
+use holdfast_types::{EventId, NodeId};
 use in_process::{Board, ELECTION, HEARTBEAT, Line, PATIENCE, id, soon};
-use rt::{Disk, SimDisk, ThreadSpawner};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
-use types::{EventId, NodeId};
 
 const DIR: &str = "/log";
 
@@ -88,7 +88,7 @@ impl Three {
             Options { election: ELECTION, heartbeat: HEARTBEAT, wal: small(), ..Options::default() };
         let way = Arc::new(Line { board: Arc::clone(&self.board), from: node });
         let deaths = Arc::clone(&self.deaths);
-        let fatal = Box::new(move |error: &rt::DiskError| {
+        let fatal = Box::new(move |error: &holdfast_rt::DiskError| {
             deaths.lock().expect("no panics").push(error.to_string());
         });
         let (log, _) =

@@ -4,11 +4,11 @@
 //! (`realm`), which issues a token for the password or identity token of the user.
 
 use crate::registries::Authorization;
+use holdfast_types::registry::Credential;
 use http_auth::ChallengeParser;
 use reqwest::{Response, Url, header};
 use serde::Deserialize;
 use std::time::Duration;
-use types::registry::Credential;
 
 /// The lifetime of tokens without a specified one, from the specification.
 const TOKEN: Duration = Duration::from_secs(60);

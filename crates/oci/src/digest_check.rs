@@ -1,8 +1,8 @@
 //! Checks the size and digest of content while it is received.
 
 use crate::{Descriptor, FetchError};
+use holdfast_types::Digest;
 use sha2::{Digest as _, Sha256};
-use types::Digest;
 
 /// The digest of some bytes.
 pub(crate) fn digest_of(bytes: &[u8]) -> Digest {

@@ -6,6 +6,10 @@ use base64::{
     Engine as _,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
+use holdfast_types::{
+    limits,
+    registry::{Credential, DOCKER_HUB, registry_name},
+};
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,
@@ -15,10 +19,6 @@ use std::{
     time::Duration,
 };
 use tokio::{io::AsyncWriteExt as _, process::Command};
-use types::{
-    limits,
-    registry::{Credential, DOCKER_HUB, registry_name},
-};
 
 /// A file in Docker's format. It is read for each request, so that new logins are used immediately.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The HTTP client for one repository of a registry or mirror.
 //!
-//! Responses can lead to other URLs, for storage or tokens. The same [`egress::Policy`] applies to them. Errors never contain
+//! Responses can lead to other URLs, for storage or tokens. The same [`holdfast_egress::Policy`] applies to them. Errors never contain
 //! the content of responses, because the reader may have no access to it.
 
 use crate::{
@@ -8,14 +8,14 @@ use crate::{
     authorization::{self, Challenge, Service},
     registries::{Account, Authorization, now},
 };
-use egress::{Client, Refused, UNTRUSTED, whole};
-use reqwest::{Method, Response, StatusCode, Url, header};
-use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::OnceCell;
-use types::{
+use holdfast_egress::{Client, Refused, UNTRUSTED, whole};
+use holdfast_types::{
     Timestamp, limits,
     registry::{Credential, DOCKER_HUB, registry_name},
 };
+use reqwest::{Method, Response, StatusCode, Url, header};
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::OnceCell;
 
 /// A registry or mirror.
 pub(crate) struct Endpoint {
@@ -295,7 +295,7 @@ impl Endpoint {
         user: Option<&Credential>,
         refusal: &Response,
     ) -> Result<Option<(Authorization, std::time::Duration)>, FetchError> {
-        let is_here = egress::address(&service.realm).is_some_and(|address| address.is_loopback());
+        let is_here = holdfast_egress::address(&service.realm).is_some_and(|address| address.is_loopback());
         let is_same = service.realm.origin() == self.url("").origin();
         if user.is_some() && service.realm.scheme() != "https" && !is_here && !is_same {
             return Err(self.unreachable("it wants the password sent to its token service without TLS"));
@@ -426,7 +426,7 @@ impl Endpoint {
     }
 }
 
-fn client(policy: egress::Policy) -> Client {
+fn client(policy: holdfast_egress::Policy) -> Client {
     Client::new(policy, |builder| {
         builder.connect_timeout(limits::IMAGE_CONNECT.into()).read_timeout(limits::IMAGE_STALL.into())
     })
@@ -444,7 +444,7 @@ fn redirect(response: &Response) -> Option<Url> {
 fn retry_after(response: &Response) -> Option<Timestamp> {
     let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = text.parse::<u64>() {
-        return Some(now().plus(types::DurationMs::from_ms(seconds.saturating_mul(1000))));
+        return Some(now().plus(holdfast_types::DurationMs::from_ms(seconds.saturating_mul(1000))));
     }
     let date = httpdate::parse_http_date(text).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
     Some(Timestamp::from_ms(date.as_millis() as u64))

@@ -1,7 +1,7 @@
 //! Errors of fetching images.
 
+use holdfast_types::{Digest, Timestamp};
 use std::fmt::Display;
-use types::{Digest, Timestamp};
 
 /// An image, document or blob could not be fetched. The messages are complete, with advice for users.
 #[derive(Debug, thiserror::Error)]

@@ -5,6 +5,7 @@
 //! only layouts in directories that all users of the machine can enter.
 
 use crate::{FetchError, LayoutName, Standing};
+use holdfast_types::{Digest, limits};
 use rustix::{
     fd::OwnedFd,
     fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat, openat2},
@@ -15,7 +16,6 @@ use std::{
     path::Path,
 };
 use tokio::{fs::File, io::AsyncReadExt};
-use types::{Digest, limits};
 
 /// An OCI layout.
 pub(crate) struct Layout {

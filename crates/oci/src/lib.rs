@@ -5,7 +5,7 @@
 //!
 //! - the size and SHA-256 of all content are checked;
 //! - documents, blobs, layers and requests have limits;
-//! - registries, and the URLs to which they redirect, must be allowed by an [`egress::Policy`];
+//! - registries, and the URLs to which they redirect, must be allowed by an [`holdfast_egress::Policy`];
 //! - plain HTTP is used only for loopback addresses, and for registries that operators configure for it;
 //! - a password is sent only to its registry, and to the token service of that registry over TLS.
 

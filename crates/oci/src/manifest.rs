@@ -2,9 +2,9 @@
 //!
 //! Supports the media types of OCI and Docker's schema 2. Unknown keys are ignored, as the specification requires.
 
+use holdfast_types::{Digest, limits};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use types::{Digest, limits};
 
 /// A reference to a document or blob.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

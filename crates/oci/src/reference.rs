@@ -1,11 +1,11 @@
 //! Parses image references: `registry.example:5000/team/shop:1.4`, `…@sha256:…`, or `oci:/absolute/path[:tag]` for an OCI
 //! layout on this machine. Short names are those of Docker: `busybox` is `docker.io/library/busybox:latest`.
 
-use std::{net::IpAddr, path::PathBuf, str::FromStr};
-use types::{
+use holdfast_types::{
     Digest, ParseError,
     registry::{DOCKER_HUB, split_registry},
 };
+use std::{net::IpAddr, path::PathBuf, str::FromStr};
 
 /// An image reference.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,17 +4,17 @@ use crate::{
     DockerConfig, FetchError, Reference, RegistryName, Settings, Standing, endpoint::Endpoint,
     settings::Setting,
 };
-use egress::Policy;
+use holdfast_egress::Policy;
+use holdfast_types::{
+    Timestamp, limits,
+    registry::{Credential, registry_name},
+};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     fmt,
     sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
-};
-use types::{
-    Timestamp, limits,
-    registry::{Credential, registry_name},
 };
 
 /// The state for all registries. Clones share it.

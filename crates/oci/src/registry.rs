@@ -8,9 +8,9 @@ use crate::{
     endpoint::{Endpoint, Wanted},
     manifest::DOCUMENTS,
 };
+use holdfast_types::{Digest, limits};
 use reqwest::{Response, StatusCode, header};
 use std::time::Duration;
-use types::{Digest, limits};
 
 /// One repository of a registry.
 pub(crate) struct Registry {

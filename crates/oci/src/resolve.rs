@@ -9,9 +9,9 @@ use crate::{
     registries::now,
     source::Backend,
 };
+use holdfast_types::{Digest, limits, plan::PinnedImage};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
-use types::{Digest, limits, plan::PinnedImage};
 
 /// The maximum of nested indexes.
 const INDEX_DEPTH: usize = 4;

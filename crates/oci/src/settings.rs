@@ -12,7 +12,8 @@
 //! ```
 //! The certificate directories of Docker and Podman are used too: `/etc/docker/certs.d/HOST/*.crt`.
 
-use egress::certificates;
+use holdfast_egress::certificates;
+use holdfast_types::registry::registry_name;
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 use serde::Deserialize;
@@ -21,7 +22,6 @@ use std::{
     fs,
     path::{Path, PathBuf},
 };
-use types::registry::registry_name;
 
 /// The certificate directories of Docker and Podman, with a subdirectory for each registry.
 const CERTS: [&str; 2] = ["/etc/docker/certs.d", "/etc/containers/certs.d"];

@@ -8,12 +8,12 @@ use crate::{
     registries::{Login, Registries, now},
     registry::{Registry, pause_after},
 };
+use holdfast_types::{Digest, limits};
 use std::{fs::File, io::Read};
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
     task::spawn_blocking,
 };
-use types::{Digest, limits};
 
 /// Whether an operator has configured or approved the place of an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ impl Source {
         standing: Standing,
         login: Login,
     ) -> Result<Self, FetchError> {
-        let parsed = reference.parse().map_err(|error: types::ParseError| {
+        let parsed = reference.parse().map_err(|error: holdfast_types::ParseError| {
             FetchError::invalid("the reference", format_args!("{reference:.80}"), error)
         })?;
         Ok(Self(match parsed {

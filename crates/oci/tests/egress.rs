@@ -1,11 +1,9 @@
 //! Requests to private addresses, caused by image references or by responses of registries. A private listener that is
 //! not allowed must get no connection.
 
-mod kit;
-
-use egress::{Network, Policy};
+use holdfast_egress::{Network, Policy};
 use holdfast_oci::{FetchError, Login, Platform, Source, Standing, resolve};
-use kit::{Answer, Fake, Layer, Layout, Registry, digest};
+use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, digest};
 use rcgen::{CertificateParams, KeyPair};
 use std::{fs, process::Command, sync::Arc};
 
@@ -49,7 +47,7 @@ async fn a_private_registry_is_used_only_if_named_or_allowed() {
 /// An image whose parts are served by its registry or by other servers.
 struct Parts {
     layout: Layout,
-    image: types::Digest,
+    image: holdfast_types::Digest,
     layer: Layer,
     _dir: tempfile::TempDir,
 }
@@ -166,7 +164,7 @@ fn in_a_network(addresses: &[&str], test: &str) {
 
 #[test]
 fn a_private_registry_may_redirect_within_its_network() {
-    in_a_network(&["10.9.0.1", "10.9.0.2", "203.0.113.1"], "private_registry");
+    in_a_network(&["10.9.0.1", "10.9.0.2", "203.0.113.1"], "egress::private_registry");
 }
 
 #[tokio::test]

@@ -1,12 +1,11 @@
 //! Common kinds of registries: private, with their own certificate authority, rate limited, and on unreliable networks.
 
-mod kit;
-
-use egress::Policy;
+use holdfast_egress::Policy;
 use holdfast_oci::{
     Descriptor, DockerConfig, FetchError, Login, Platform, Registries, Settings, Source, Standing, resolve,
 };
-use kit::{Answer, Fake, Layer, Layout, Ranges, Registry, USER, digest};
+use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Ranges, Registry, USER, digest};
+use holdfast_types::{Digest, registry::Credential};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use std::{
     fs,
@@ -14,7 +13,6 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
-use types::{Digest, registry::Credential};
 
 fn user(name: &str, secret: &str) -> Credential {
     Credential { username: name.into(), secret: secret.into() }

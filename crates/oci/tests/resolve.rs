@@ -1,10 +1,8 @@
 //! Resolving references to digests: from layouts, from a real registry, and from faulty ones.
 
-mod kit;
-
-use egress::Policy;
+use holdfast_egress::Policy;
 use holdfast_oci::{FetchError, Login, Platform, Standing, resolve};
-use kit::{Answer, Fake, Layer, Layout, Registry, architecture, digest};
+use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, architecture, digest};
 use std::fs;
 
 async fn pinned(reference: &str) -> Result<String, FetchError> {

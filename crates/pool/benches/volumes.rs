@@ -3,6 +3,7 @@
 //! PostgreSQL. `HOLDFAST_BENCH_QUICK=1` makes it small and short. Writes `volumes.json`.
 
 use holdfast_pool::{Pool, Snapshot};
+use holdfast_types::{ByteSize, VolumeId};
 use std::{
     env,
     fs::{self, File},
@@ -12,7 +13,6 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
-use types::{ByteSize, VolumeId};
 
 const BLOCK: u64 = 4096;
 

@@ -1,7 +1,7 @@
 //! What can go wrong in a pool. Each text is whole: it needs no chain of sources.
 
+use holdfast_types::ByteSize;
 use std::{fmt, io, path::Path};
-use types::ByteSize;
 
 /// Why an operation on a pool failed. Nothing was lost by it.
 #[derive(Debug, thiserror::Error)]

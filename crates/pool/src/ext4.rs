@@ -8,6 +8,7 @@ use crate::{
     program::{self, GIVEN_IMAGE},
     sys::{self, field, put},
 };
+use holdfast_types::ByteSize;
 use rustix::{
     fs::{Mode, OFlags, StatVfsMountFlags},
     io::Errno,
@@ -20,7 +21,6 @@ use std::{
     os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
     path::Path,
 };
-use types::ByteSize;
 
 // From linux/fs.h and linux/ext4.h.
 const FIFREEZE: u32 = 0xC004_5877;

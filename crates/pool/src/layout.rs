@@ -13,11 +13,11 @@
 //! ```
 
 use crate::error::{Context, Error, if_exists};
+use holdfast_types::VolumeId;
 use std::{
     fmt, fs,
     path::{Path, PathBuf},
 };
-use types::VolumeId;
 
 /// How the name of a pool's file begins until it is complete.
 const NEW_FILE: &str = "pool.img.new.";

@@ -1,6 +1,6 @@
 //! Sizes and waits of a pool.
 
-use types::{ByteSize, DurationMs};
+use holdfast_types::{ByteSize, DurationMs};
 
 /// The smallest pool: btrfs cannot be resized to less.
 pub(crate) const POOL_MIN: ByteSize = ByteSize::from_mib(256);
@@ -25,4 +25,5 @@ pub(crate) const PROGRAM_TIME: DurationMs = DurationMs::from_secs(3600);
 /// Bytes of a program's output that are kept.
 pub(crate) const PROGRAM_OUTPUT_BYTES: usize = 600;
 
-const _: () = assert!(HOST_FLOOR.bytes() > types::limits::DISK_ENOUGH.bytes(), "growth causes no pressure");
+const _: () =
+    assert!(HOST_FLOOR.bytes() > holdfast_types::limits::DISK_ENOUGH.bytes(), "growth causes no pressure");

@@ -21,13 +21,13 @@ use crate::{
     pool::Pool,
     sys,
 };
+use holdfast_types::ByteSize;
 use std::{
     fs::{self, File},
     io,
     sync::atomic::Ordering,
     time::{Duration, Instant},
 };
-use types::ByteSize;
 
 /// What is promised beyond the files of the pool, and the last measurement of those.
 #[derive(Debug, Default)]

@@ -11,6 +11,7 @@ use crate::{
     room::Reservation,
     sys,
 };
+use holdfast_types::{ByteSize, VolumeId};
 use std::{
     fs::File,
     io::Write,
@@ -19,7 +20,6 @@ use std::{
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
-use types::{ByteSize, VolumeId};
 
 /// A snapshot that was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! System calls that the standard library lacks, and bounded waiting.
 
 use crate::error::{Context, Error, if_exists};
+use holdfast_types::DurationMs;
 use rustix::mount::UnmountFlags;
 use std::{
     fs::{self, DirBuilder, File},
@@ -12,7 +13,6 @@ use std::{
     path::Path,
     time::{Duration, Instant},
 };
-use types::DurationMs;
 
 /// Calls an ioctl whose argument is a structure without pointers, or nothing.
 ///

@@ -9,6 +9,7 @@ use crate::{
     pool::Pool,
     sys,
 };
+use holdfast_types::{ByteSize, VolumeId};
 use rustix::{
     fs::{Advice, AtFlags, CWD, StatVfsMountFlags},
     mount::MountFlags,
@@ -20,7 +21,6 @@ use std::{
     os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
     path::{Path, PathBuf},
 };
-use types::{ByteSize, VolumeId};
 
 impl Pool {
     /// The volumes in the pool.

@@ -4,7 +4,8 @@
 //! random places, as a database makes them. We sync a restored image, so `restic`'s is synced too.
 
 use holdfast_restic::{Repository, Source};
-use rt::{Clock, SimRandom, SystemClock};
+use holdfast_rt::{Clock, SimRandom, SystemClock};
+use holdfast_types::{VolumeId, volume::BackupStore};
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
@@ -14,7 +15,6 @@ use std::{
 };
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use types::{VolumeId, volume::BackupStore};
 
 const SIZE: u64 = 1 << 30;
 const BLOCK: u64 = 8 << 10;

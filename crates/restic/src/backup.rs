@@ -11,6 +11,7 @@ use crate::{
     packer::Packer,
     snapshot::{SnapshotFile, Tree},
 };
+use holdfast_types::{ByteSize, DurationMs, Timestamp, VolumeId, volume::Backup};
 use rustic_core::{Id, repofile::BlobType};
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -18,7 +19,6 @@ use std::{
     path::Path,
     time::Instant,
 };
-use types::{ByteSize, DurationMs, Timestamp, VolumeId, volume::Backup};
 
 /// What is backed up.
 #[derive(Clone, Copy, Debug)]

@@ -6,12 +6,12 @@ use aes256ctr_poly1305aes::{
     Aes256CtrPoly1305Aes,
     aead::{Aead, AeadInPlace},
 };
-use rt::{OsRandom, Random};
+use holdfast_rt::{OsRandom, Random};
+use holdfast_types::{Timestamp, limits};
 use rustic_core::Id;
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 use std::io::Read;
-use types::{Timestamp, limits};
 
 const NONCE: usize = 16;
 /// What encryption adds: a nonce before the data, and a tag after it.

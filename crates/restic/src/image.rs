@@ -6,6 +6,7 @@ use crate::{
     format::hash,
     parallel,
 };
+use holdfast_types::Digest;
 use rustic_core::Id;
 use rustix::{
     fs::{SeekFrom, seek},
@@ -21,7 +22,6 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 use tokio_util::sync::CancellationToken;
-use types::Digest;
 
 /// The smallest chunk. Larger ones make each changed block cost more.
 pub(crate) const CHUNK: usize = 64 << 10;

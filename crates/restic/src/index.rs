@@ -7,10 +7,10 @@ use crate::{
     objects::Kind,
     parallel,
 };
+use holdfast_types::limits;
 use rustic_core::{Id, repofile::BlobType};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, num::NonZeroU32, ops::Range};
-use types::limits;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct IndexFile {
@@ -52,7 +52,7 @@ impl Blob {
         entry.extend(self.length.to_le_bytes());
         entry.extend(self.uncompressed_length.into_iter().flat_map(|length| length.get().to_le_bytes()));
         let hex = self.id.to_hex();
-        entry.extend(types::hex::decode::<32>(hex.as_str()).expect("an id is hexadecimal"));
+        entry.extend(holdfast_types::hex::decode::<32>(hex.as_str()).expect("an id is hexadecimal"));
         entry
     }
 

@@ -34,6 +34,7 @@ pub use error::Error;
 pub use image::content_hash;
 
 use error::Result;
+use holdfast_types::limits;
 use objects::Kind;
 use std::{
     fmt,
@@ -43,7 +44,6 @@ use std::{
     },
     thread,
 };
-use types::limits;
 
 /// Is told the bytes that are done and the bytes in all, from several threads.
 pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);

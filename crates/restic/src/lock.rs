@@ -8,7 +8,8 @@ use crate::{
     format::{Key, hash, parse_time, time_text},
     objects::{Kind, Objects},
 };
-use rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{Timestamp, limits};
 use rustic_core::Id;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tokio_util::sync::CancellationToken;
-use types::{Timestamp, limits};
 
 /// The locks that this process holds. Others with its pid could not be removed when their work ended.
 static HELD: Mutex<BTreeSet<Id>> = Mutex::new(BTreeSet::new());

@@ -6,6 +6,8 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
+use holdfast_store::Location;
+use holdfast_types::{Timestamp, limits};
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload, path::Path as Name};
 use rustic_core::Id;
 use std::{
@@ -15,10 +17,8 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use store::Location;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use types::{Timestamp, limits};
 
 /// The kinds of files in a repository.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,13 +83,13 @@ impl Objects {
         runtime: Handle,
         cancel: CancellationToken,
     ) -> Result<Self> {
-        let dir = store::directory_of(url);
+        let dir = holdfast_store::directory_of(url);
         let (above, last) = match dir.map(|dir| dir.parent().and_then(Path::to_str).zip(dir.file_name())) {
             Some(Some((above, last))) => (above, last.to_str()),
             _ => (url, None),
         };
         let Location { objects: store, prefix, .. } =
-            Location::existing(above, || store::settings_from(variables))
+            Location::existing(above, || holdfast_store::settings_from(variables))
                 .map_err(|error| Error::store(url, &error))?;
         let prefix = last.map_or(Ok(prefix), Name::parse).map_err(|error| Error::store(url, &error))?;
         Ok(Self { url: url.into(), cancel, store, prefix, dir: dir.map(Path::to_owned), runtime })
@@ -216,7 +216,7 @@ impl Objects {
         let Some(dir) = &self.dir else { return Ok(()) };
         let others = [Kind::Index, Kind::Snapshot].map(|kind| kind.folder().to_owned());
         for folder in (0..=u8::MAX).map(|first| format!("data/{first:02x}")).chain(others) {
-            store::remove_unfinished(&dir.join(folder), until)
+            holdfast_store::remove_unfinished(&dir.join(folder), until)
                 .map_err(|error| Error::store(&self.url, &error))?;
         }
         Ok(())

@@ -11,14 +11,14 @@ use crate::{
     objects::{Kind, Objects},
     rustic,
 };
-use rt::{OsRandom, Random};
+use holdfast_rt::{OsRandom, Random};
+use holdfast_types::{limits, volume::BackupStore};
 use rustic_core::{
     ConfigOptions, Credentials, Id, KeyOptions,
     repofile::{Chunker, KeyFile, MasterKey},
 };
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use types::{limits, volume::BackupStore};
 
 /// restic's default for scrypt, which takes 32 MiB. That of `rustic_core` takes 128 MiB at each opening.
 const SCRYPT_N: u32 = 1 << 15;

@@ -10,6 +10,7 @@ use crate::{
     lock::{Lock, guard},
     objects::Kind,
 };
+use holdfast_types::{ByteSize, limits};
 use rustic_core::{Id, repofile::BlobType};
 use std::{
     collections::HashSet,
@@ -18,7 +19,6 @@ use std::{
     sync::Mutex,
     time::{Duration, Instant},
 };
-use types::{ByteSize, limits};
 
 pub(crate) struct Packer<'a> {
     repository: &'a Repository,

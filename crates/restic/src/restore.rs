@@ -12,6 +12,7 @@ use crate::{
     parallel,
     snapshot::{IMAGE, Tree},
 };
+use holdfast_types::{limits, volume::Backup};
 use rustic_core::{Id, repofile::BlobType};
 use rustix::fs::{Advice, fadvise};
 use std::{
@@ -22,7 +23,6 @@ use std::{
     path::Path,
     sync::atomic::{AtomicU64, Ordering},
 };
-use types::{limits, volume::Backup};
 
 /// Up to this many bytes between two blobs are read along, to save a request.
 const GAP: u64 = 1 << 20;

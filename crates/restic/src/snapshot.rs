@@ -7,9 +7,9 @@ use crate::{
     objects::Kind,
     parallel,
 };
+use holdfast_types::{ByteSize, DurationMs, volume::Backup};
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
-use types::{ByteSize, DurationMs, volume::Backup};
 
 /// The name of the one file in a snapshot.
 pub(crate) const IMAGE: &str = "volume.img";

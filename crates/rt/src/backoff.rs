@@ -1,7 +1,7 @@
 //! How long to wait before the next attempt.
 
+use holdfast_types::{DurationMs, limits};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use types::{DurationMs, limits};
 
 /// A wait that doubles with each failure, between two limits.
 #[derive(Clone, Copy, Debug)]

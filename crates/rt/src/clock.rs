@@ -1,5 +1,6 @@
 //! The time.
 
+use holdfast_types::{DurationMs, Timestamp, limits};
 use rustix::time::{ClockId, clock_gettime};
 use std::{
     sync::{
@@ -8,7 +9,6 @@ use std::{
     },
     time::{SystemTime, UNIX_EPOCH},
 };
-use types::{DurationMs, Timestamp, limits};
 
 /// A wall clock. It may jump forwards and backwards.
 pub trait Clock: Send + Sync + std::fmt::Debug {

@@ -1,5 +1,6 @@
 //! Metrics in the Prometheus text format (version 0.0.4), as servers, agents and edges write and serve them.
 
+use holdfast_types::limits::{METRICS_REQUEST, METRICS_REQUESTS};
 use std::{
     fmt::{Display, Write},
     io,
@@ -14,7 +15,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
 };
-use types::limits::{METRICS_REQUEST, METRICS_REQUESTS};
 
 /// The content type of [`Page`].
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

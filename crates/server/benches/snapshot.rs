@@ -9,14 +9,22 @@
     reason = "a benchmark measures the real clock, disk and threads"
 )]
 
-use domain::{Actor, Command, DeployKind, Envelope, Event, NewToken, Role, State, TokenCommand, codec};
-use holdfast_server::{Answer, Core};
-use log::{
+use holdfast_domain::{
+    Actor, Command, DeployKind, Envelope, Event, NewToken, Role, State, TokenCommand, codec,
+};
+use holdfast_log::{
     Batch, Log,
     cluster::{Alone, ClusterLog, Options},
     wal::Wal,
 };
-use rt::{Disk, OsRandom, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_rt::{Disk, OsRandom, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_server::{Answer, Core};
+use holdfast_types::{
+    AppId, ByteSize, DeployId, Digest, DurationMs, EnvId, Epoch, InstanceId, MilliCpu, Name, NodeId, OrgId,
+    ReleaseId, Timestamp, TokenId,
+    manifest::{Image, Manifest, Port, Process, SCHEMA},
+    plan::{Capacity, NodeRole, PinnedImage},
+};
 use std::{
     collections::BTreeSet,
     fs,
@@ -29,12 +37,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
-use types::{
-    AppId, ByteSize, DeployId, Digest, DurationMs, EnvId, Epoch, InstanceId, MilliCpu, Name, NodeId, OrgId,
-    ReleaseId, Timestamp, TokenId,
-    manifest::{Image, Manifest, Port, Process, SCHEMA},
-    plan::{Capacity, NodeRole, PinnedImage},
-};
 
 const AGGREGATES: u64 = 1_000_000;
 const NODES: u64 = 1000;
@@ -164,11 +166,11 @@ fn median(mut of: Vec<f64>) -> f64 {
 async fn measure(dir: &Path) -> String {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     Wal::create(&disk, dir, "bench", NodeId::from_u128(1)).expect("creates");
-    let fatal = Box::new(|error: &rt::DiskError| panic!("{error}"));
+    let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
     let opened = ClusterLog::open(disk, dir, Options::default(), &ThreadSpawner, Arc::new(Alone), fatal);
     let log = opened.expect("opens").0;
     log.authority().wait_for(Option::is_some).await.expect("consensus runs");
-    fill(&log, rt::Clock::now(&SystemClock)).await;
+    fill(&log, holdfast_rt::Clock::now(&SystemClock)).await;
     let core = Core::open(Arc::new(log.clone()), Arc::new(SystemClock), Arc::new(OsRandom));
     let (core, driver) = core.expect("the log folds");
     let stop = CancellationToken::new();

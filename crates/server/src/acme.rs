@@ -1,18 +1,24 @@
-//! Orders and renews certificates on the leader: gives [`acme::Issuer`] the log, the edges and the time.
+//! Orders and renews certificates on the leader: gives [`holdfast_acme::Issuer`] the log, the edges and the time.
 //!
 //! Every step of an order is in the log, so the next leader finishes it.
 
 use crate::{core::Core, encryption::KeyError};
-pub use acme::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT, resolve};
-use acme::{Edges, HostError, Issuer, Secret, Wanted};
-use domain::{
+pub use holdfast_acme::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT, resolve};
+use holdfast_acme::{Edges, HostError, Issuer, Secret, Wanted};
+use holdfast_domain::{
     Actor, Command, State,
     certificates::{Certificate, CertificateCommand, CertificateEvent},
     plan::{self, Observed, RoleStatus},
     state::NodeState,
 };
+use holdfast_rt::Failpoint;
+use holdfast_types::{
+    Digest, HostName, HostPattern, OrgId, Timestamp,
+    certificate::{Cause, Ledger, Renewal},
+    limits,
+    plan::Challenge,
+};
 use parking_lot::Mutex;
-use rt::Failpoint;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -21,12 +27,6 @@ use std::{
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
-use types::{
-    Digest, HostName, HostPattern, OrgId, Timestamp,
-    certificate::{Cause, Ledger, Renewal},
-    limits,
-    plan::Challenge,
-};
 
 /// Between two looks for new names and edges. Not woken by events: most of them are about something else.
 const TICK: Duration = Duration::from_millis(250);
@@ -138,7 +138,7 @@ fn is_repetition(stored: &Renewal, new: &Renewal) -> bool {
 struct Leader {
     core: Core,
     acme: Acme,
-    /// What there was when [`acme::Host::wait`] last returned.
+    /// What there was when [`holdfast_acme::Host::wait`] last returned.
     seen: Mutex<(Arc<State>, Edges)>,
 }
 
@@ -175,7 +175,7 @@ impl Leader {
 
     /// Whether names or edges may have changed since the last call.
     fn has_news(&self) -> bool {
-        let (state, edges) = (self.core.state(), acme::Host::edges(self));
+        let (state, edges) = (self.core.state(), holdfast_acme::Host::edges(self));
         let (old, old_edges) = std::mem::replace(&mut *self.seen.lock(), (state.clone(), edges.clone()));
         let (is, was) = (&state.certificates, &old.certificates);
         !(edges == old_edges
@@ -189,9 +189,9 @@ impl Leader {
 pub(crate) async fn seal(
     core: &Core,
     org: OrgId,
-    read: acme::Certificate,
+    read: holdfast_acme::Certificate,
 ) -> Result<Arc<Certificate>, KeyError> {
-    let acme::Certificate { facts, pem } = read;
+    let holdfast_acme::Certificate { facts, pem } = read;
     let sealed = core.encrypt_password((org, &place(&facts.fingerprint)), &pem.key).await?;
     Ok(Arc::new(Certificate { facts, chain: pem.chain, sealed }))
 }
@@ -205,7 +205,7 @@ fn sealed_off(error: KeyError) -> HostError {
     HostError(format!("{error}; see docs/runbooks/secrets-closed.md"))
 }
 
-impl acme::Host for Leader {
+impl holdfast_acme::Host for Leader {
     fn now(&self) -> Timestamp {
         self.core.now()
     }
@@ -287,7 +287,7 @@ impl acme::Host for Leader {
     async fn store_certificate(
         &self,
         name: &HostPattern,
-        certificate: acme::Certificate,
+        certificate: holdfast_acme::Certificate,
         renewal: Renewal,
     ) -> Result<(), HostError> {
         let (org, host, renewal) = (self.org(name)?, name.clone(), Arc::new(renewal));
@@ -322,7 +322,7 @@ impl acme::Host for Leader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::certificate::{Failure, Try};
+    use holdfast_types::certificate::{Failure, Try};
 
     fn failed(failures: u32, cause: Cause, message: &str) -> Renewal {
         let (at, failure) =

@@ -23,15 +23,15 @@ use crate::{
     },
     secret::Secret,
 };
-use api::{Outcome, Problem};
 use axum::{
     extract::{Request, State},
     http::{Extensions, HeaderMap, HeaderValue, Method, request::Parts},
     middleware::Next,
     response::Response,
 };
-use domain::Actor;
-use types::TokenId;
+use holdfast_api::{Outcome, Problem};
+use holdfast_domain::Actor;
+use holdfast_types::TokenId;
 
 type Result<T> = std::result::Result<T, Box<Problem>>;
 

@@ -1,7 +1,7 @@
 //! Converts roles from the domain to the API.
 
-use api::TokenRole;
-use domain::Role;
+use holdfast_api::TokenRole;
+use holdfast_domain::Role;
 
 /// None for the roles of nodes and join tokens.
 pub(crate) const fn to_api(role: Role) -> Option<TokenRole> {

@@ -11,7 +11,7 @@ pub struct Secret(String);
 
 impl Secret {
     /// A fresh one: `hf_` and 64 hexadecimal digits.
-    pub fn make(random: &dyn rt::Random) -> Self {
+    pub fn make(random: &dyn holdfast_rt::Random) -> Self {
         Self(format!("hf_{:032x}{:032x}", random.u128(), random.u128()))
     }
 

@@ -12,12 +12,13 @@ use crate::{
     secret::Secret,
     webhooks::{self, Webhooks},
 };
-use api::{Fingerprint, ServerAddress};
-use domain::{Actor, ClusterCommand, Command, NewToken};
-use egress::Policy;
-use log::Log;
-use oci::Registries;
-use rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock};
+use holdfast_api::{Fingerprint, ServerAddress};
+use holdfast_domain::{Actor, ClusterCommand, Command, NewToken};
+use holdfast_egress::Policy;
+use holdfast_log::Log;
+use holdfast_oci::Registries;
+use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock};
+use holdfast_types::{HostName, Name, NodeId, PortRange, Timestamp, limits};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -25,7 +26,6 @@ use std::{
 };
 use tokio::{net::TcpListener, runtime::Handle, task::JoinSet};
 use tokio_util::sync::CancellationToken;
-use types::{HostName, Name, NodeId, PortRange, Timestamp, limits};
 
 /// The configuration of a server.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub struct Config {
     /// The ports that routes may open.
     pub route_ports: PortRange,
     /// The ranges for prefixes of nodes; by default those that the cluster has recorded.
-    pub ranges: types::network::Ranges,
+    pub ranges: holdfast_types::network::Ranges,
     /// Settings of webhook deliveries.
     pub webhooks: webhooks::Settings,
     /// The ACME client; by default off.
@@ -227,7 +227,7 @@ impl Server {
     }
 
     /// Deletes the stored secret of the first owner token after it was handed over.
-    pub fn owner_taken(data_dir: &Path) -> Result<(), rt::DiskError> {
+    pub fn owner_taken(data_dir: &Path) -> Result<(), holdfast_rt::DiskError> {
         RealDisk.remove(&data_dir.join(OWNER_FILE))
     }
 
@@ -356,7 +356,7 @@ struct MajorityClock(Cluster);
 
 impl Clock for MajorityClock {
     fn now(&self) -> Timestamp {
-        let time = log::Log::clocks(self.0.log()).and_then(|clocks| clocks.time);
+        let time = holdfast_log::Log::clocks(self.0.log()).and_then(|clocks| clocks.time);
         time.unwrap_or_else(|| SystemClock.now())
     }
 
@@ -374,7 +374,7 @@ fn known_before(config: &Config) -> Option<ApiCertificates> {
 
 /// The cluster and the member of a data directory.
 fn stored_identity(dir: &Path) -> Option<(String, Identity)> {
-    let (name, node) = log::wal::owner(&RealDisk, &dir.join("log")).ok()??;
+    let (name, node) = holdfast_log::wal::owner(&RealDisk, &dir.join("log")).ok()??;
     let identity = Identity::load(dir, &name, node).ok()??;
     Some((name, identity))
 }
@@ -461,8 +461,8 @@ pub async fn init(
     let failed = |source: OpenError| ServerError::Log { dir: data_dir.to_owned(), source };
     let known = Settings::load(data_dir).map_err(|error| failed(error.into()))?;
     let joined = known.as_ref().is_some_and(|known| known.joined);
-    let before = log::wal::owner(&RealDisk, &data_dir.join("log"))
-        .map_err(|error| failed(log::cluster::OpenClusterError::Log(error).into()))?
+    let before = holdfast_log::wal::owner(&RealDisk, &data_dir.join("log"))
+        .map_err(|error| failed(holdfast_log::cluster::OpenClusterError::Log(error).into()))?
         .is_some();
     // A member that was never admitted can start its own cluster.
     let settings = Settings { joined: joined && before, ..settings.clone() };
@@ -564,7 +564,7 @@ async fn begin(core: &Core, dir: &Path, org: &Name, cluster: String) -> Result<O
         return Ok(kept);
     }
     let secret = kept.unwrap_or_else(|| Secret::make(core.random()));
-    rt::replace_file(&RealDisk, &dir.join(OWNER_FILE), secret.reveal().as_bytes())
+    holdfast_rt::replace_file(&RealDisk, &dir.join(OWNER_FILE), secret.reveal().as_bytes())
         .map_err(|error| error.to_string())?;
     let name = "first-owner".parse().expect("a valid name");
     let owner = NewToken { name, hash: secret.hash(), expires: None };

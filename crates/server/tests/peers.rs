@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use holdfast_server::peer::{
-    Authority, CaError, Contacts, Health, Identity, Membership, PeerTransport, RequestHandler, Tls,
-    ca::member_name, serve,
-};
-use log::{
+use holdfast_log::{
     Batch, Log,
     cluster::{ClusterLog, Member, Options, Transport, TransportError},
     wal::Wal,
 };
-use rt::{Clock, Disk, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_rt::{Clock, Disk, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_server::peer::{
+    Authority, CaError, Contacts, Health, Identity, Membership, PeerTransport, RequestHandler, Tls,
+    ca::member_name, serve,
+};
+use holdfast_types::{EventId, NodeId, limits};
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
@@ -36,7 +37,6 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
-use types::{EventId, NodeId, limits};
 
 const CLUSTER: &str = "one";
 /// Longer than anything here takes; reached only when something is wrong.
@@ -243,7 +243,7 @@ async fn a_member_is_asked_and_answers() {
     assert!(health.connected && health.last_heard.is_some() && health.last_failure.is_none(), "{health:?}");
     let contact = served.contacts.all()[&id(1)];
     assert_eq!(contact.connections, 1, "one connection carried all of it");
-    assert!(contact.last_heard > types::Timestamp::ZERO);
+    assert!(contact.last_heard > holdfast_types::Timestamp::ZERO);
 }
 
 #[tokio::test]

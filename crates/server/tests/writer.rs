@@ -1,17 +1,17 @@
 //! The core against a log that fails when told to: what is answered is what the log holds.
 
-use domain::{Actor, ClusterCommand, Command, NewToken, RequestCommand, Role, TokenCommand};
-use holdfast_server::{Answer, Core};
-use log::{
+use holdfast_domain::{Actor, ClusterCommand, Command, NewToken, RequestCommand, Role, TokenCommand};
+use holdfast_log::{
     AppendError, AppendFuture, Batch, Head, Log, MemoryLog, ReadError, Record, SnapshotError, SnapshotWriter,
 };
+use holdfast_server::{Answer, Core};
+use holdfast_types::{EventId, RequestId, Timestamp, limits};
 use std::sync::{
     Arc, Mutex,
     atomic::{AtomicBool, Ordering},
 };
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
-use types::{EventId, RequestId, Timestamp, limits};
 
 /// A memory log whose next appends answer what the test wants, and which tells a test of its reads.
 #[derive(Default)]
@@ -94,7 +94,7 @@ impl Log for Failing {
 
 struct World {
     log: Arc<Failing>,
-    clock: Arc<rt::SimClock>,
+    clock: Arc<holdfast_rt::SimClock>,
     core: Core,
     stop: CancellationToken,
     driver: tokio::task::JoinHandle<()>,
@@ -103,8 +103,8 @@ struct World {
 const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
 
 fn open(log: Arc<Failing>) -> World {
-    let clock = Arc::new(rt::SimClock::new(START));
-    let random = Arc::new(rt::SimRandom::new(7));
+    let clock = Arc::new(holdfast_rt::SimClock::new(START));
+    let random = Arc::new(holdfast_rt::SimRandom::new(7));
     let (core, driver) = Core::open(log.clone(), clock.clone(), random).expect("an empty log folds");
     let stop = CancellationToken::new();
     let driver = tokio::spawn(driver.run(stop.clone()));
@@ -127,7 +127,7 @@ impl World {
     }
 
     fn request(&self, n: u128) -> RequestId {
-        RequestId::from_parts(rt::Clock::now(self.clock.as_ref()), n)
+        RequestId::from_parts(holdfast_rt::Clock::now(self.clock.as_ref()), n)
     }
 
     async fn token(&self, n: u128, name: &str) -> Answer {
@@ -288,7 +288,7 @@ async fn a_view_that_was_set_aside_is_rebuilt_under_writes_without_a_gap() {
     world.core.save_snapshot().expect("saved");
     world.log.lose.store(true, Ordering::SeqCst);
     let world = world.reopen().await;
-    let apps = domain::view::NAMES[0];
+    let apps = holdfast_domain::view::NAMES[0];
     assert!(world.core.with_views(|views| views.quarantined(apps).is_some()), "a view met a gap");
 
     let (reached, told) = oneshot::channel();
@@ -334,7 +334,7 @@ async fn nothing_is_visible_before_the_state_reflects_it() {
 #[tokio::test]
 async fn one_time_goes_by_for_everybody_after_a_clock_was_set_back() {
     let world = World::begun().await;
-    let hour = types::DurationMs::from_secs(3600);
+    let hour = holdfast_types::DurationMs::from_secs(3600);
     world.clock.advance(hour);
     let ahead = world.core.now();
     world.token(5, "reader").await;
@@ -353,7 +353,7 @@ async fn one_time_goes_by_for_everybody_after_a_clock_was_set_back() {
 
 #[tokio::test(start_paused = true)]
 async fn a_log_from_a_later_time_goes_on_and_is_set_back_once_the_clock_is_steady() {
-    let (world, day) = (World::begun().await, types::DurationMs::from_secs(24 * 3600));
+    let (world, day) = (World::begun().await, holdfast_types::DurationMs::from_secs(24 * 3600));
     let old = world.request(5);
     event_of(&world.token_by(old, "reader").await);
     world.clock.set(START.plus(day).plus(day));
@@ -374,7 +374,7 @@ async fn a_log_from_a_later_time_goes_on_and_is_set_back_once_the_clock_is_stead
 
     let world = world.reopen().await;
     assert!(world.core.now() >= ahead && world.core.clocks().log_ahead().is_some(), "it goes on from there");
-    let (mut passed, second) = (0, types::DurationMs::from_secs(1));
+    let (mut passed, second) = (0, holdfast_types::DurationMs::from_secs(1));
     while world.core.state().at >= ahead {
         let refused = world.token(7, "reader").await;
         assert!(matches!(&refused, Answer::Refused { code, .. } if code == "request_expired"), "{refused:?}");

@@ -1,9 +1,9 @@
 //! The externally observed history of a log. It survives all crashes.
 
-use log::Record;
-use server::{Answer, Proposal};
+use holdfast_log::Record;
+use holdfast_server::{Answer, Proposal};
+use holdfast_types::EventId;
 use std::fmt;
-use types::EventId;
 
 /// An invariant does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,15 +6,15 @@ use crate::{
     invariants::{acked_is_durable, append_only, gapless_order, request_runs_once},
     workload,
 };
-use domain::{State, codec};
-use log::{
+use holdfast_domain::{State, codec};
+use holdfast_log::{
     Kind, Record,
     wal::{self, GroupError, Mistake, OpenError, Options, RawEntry, Wal, epoch_payload},
 };
-use rt::{Disk, Fault, Operation, Random, SimDisk, SimRandom};
-use server::{Answer, Proposal, Sequencer};
+use holdfast_rt::{Disk, Fault, Operation, Random, SimDisk, SimRandom};
+use holdfast_server::{Answer, Proposal, Sequencer};
+use holdfast_types::{DurationMs, EventId, NodeId, Timestamp};
 use std::{path::Path, sync::Arc};
-use types::{DurationMs, EventId, NodeId, Timestamp};
 
 const DIR: &str = "/log";
 const NODE: NodeId = NodeId::from_u128(1);
@@ -199,7 +199,7 @@ impl Machine {
                     let records = match wal.read(EventId::ZERO, usize::MAX) {
                         Ok(records) => records,
                         Err(_) if !self.disk.is_powered() => break End::Killed,
-                        Err(log::ReadError::Disk(_)) => break End::Killed,
+                        Err(holdfast_log::ReadError::Disk(_)) => break End::Killed,
                         Err(error) => return Err(Violation::new(gapless_order::NAME, error.to_string())),
                     };
                     append_only::check(&self.history, &records)?;

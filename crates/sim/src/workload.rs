@@ -1,12 +1,12 @@
 //! The commands of users and reconcilers in a round: some valid, some refused, some sent twice.
 
-use domain::{
+use holdfast_domain::{
     Actor, ClusterCommand, Command, DeployCommand, NewToken, NodeCommand, RequestCommand, Role, State,
     TokenCommand,
 };
-use rt::{Random, SimRandom};
-use server::Proposal;
-use types::{DurationMs, EnvId, Name, OrgId, RequestId, Timestamp, TokenId};
+use holdfast_rt::{Random, SimRandom};
+use holdfast_server::Proposal;
+use holdfast_types::{DurationMs, EnvId, Name, OrgId, RequestId, Timestamp, TokenId};
 
 fn name(text: &str) -> Name {
     text.parse().expect("a plain word is a name")

@@ -1,8 +1,8 @@
 //! Promotions and elections during which the power of a machine goes, at every single operation of its
 //! disk: what was not synced is lost or torn, and afterwards the authority is wholly old or wholly new.
 
+use holdfast_log::cluster::{Failover, Promotion};
 use holdfast_sim::cluster::{Cut, CutShort, Victim, When, cut_short, slow_epoch};
-use log::cluster::{Failover, Promotion};
 
 /// What the dice leave of unsynced writes is tried so often at each operation.
 const SEEDS: u64 = 3;

@@ -1,7 +1,7 @@
 //! The share of rounds that every test run takes, and the proof that they would notice mistakes.
 
+use holdfast_log::wal::Mistake;
 use holdfast_sim::{round, rounds};
-use log::wal::Mistake;
 
 /// `SEEDS=20000` runs the full number; a test run takes its share of 2,000, in four tests.
 fn seeds(part: u64) -> std::ops::Range<u64> {

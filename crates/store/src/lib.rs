@@ -3,6 +3,7 @@
 //! Backups of the log and of volumes open their stores here, so both take the same URLs and have the same retries and
 //! timeouts. An object that was written is durable, and is there whole or not at all.
 
+use holdfast_types::{Timestamp, limits};
 use object_store::{
     BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut},
@@ -16,7 +17,6 @@ use std::{
     sync::Arc,
     time::UNIX_EPOCH,
 };
-use types::{Timestamp, limits};
 
 /// Why a store cannot be used at all.
 #[derive(Debug, thiserror::Error)]

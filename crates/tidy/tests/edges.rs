@@ -1,14 +1,14 @@
 //! Which crate uses which: a golden file, so that a new edge is seen in review, and the layers, so
 //! that some edges can never be put into it.
 //!
-//! After a wanted change: `UPDATE_GOLDEN=1 cargo test -p holdfast-tidy --test edges`.
+//! After a wanted change: `UPDATE_GOLDEN=1 cargo test -p holdfast-tidy crates_use`.
 
 use holdfast_tidy::root;
 use std::{collections::BTreeMap, fmt::Write, fs};
 
 /// For each crate, the crates of ours it may use. `agent` and `edge` never see `domain` or `log`:
 /// what they obey are plans, and they cannot reach for a policy even by mistake.
-const MAY_USE: [(&str, &[&str]); 23] = [
+const MAY_USE: [(&str, &[&str]); 24] = [
     // A stand-in for a library; no crate here calls it.
     ("base2histogram", &[]),
     ("types", &[]),
@@ -40,14 +40,20 @@ const MAY_USE: [(&str, &[&str]); 23] = [
         ],
     ),
     ("sim", &["types", "domain", "api", "rt", "oci", "log", "backup", "server", "agent", "edge"]),
-    // The driver of the demo does what a user does: through the binary, never through our crates.
-    ("demo", &[]),
+    // These do what a user does, through the program. They know only digests and the names of failpoints.
+    ("testkit", &["types", "rt"]),
+    ("demo", &["testkit"]),
     ("tidy", &[]),
 ];
 
 /// Crates of ours that only tests use.
-const TESTS_MAY_USE: [(&str, &[&str]); 3] =
-    [("acme", &["demo"]), ("holdfast", &["demo"]), ("server", &["console"])];
+const TESTS_MAY_USE: [(&str, &[&str]); 5] = [
+    ("acme", &["testkit"]),
+    ("agent", &["testkit"]),
+    ("holdfast", &["testkit"]),
+    ("oci", &["testkit"]),
+    ("server", &["console"]),
+];
 
 const GOLDEN: &str = "crates/tidy/golden/crate_edges.txt";
 

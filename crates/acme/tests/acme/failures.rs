@@ -1,9 +1,9 @@
 //! A CA that fails, is away, or has limits.
 
 use crate::world::{Stage, span};
-use demo::free_ports;
 use holdfast_acme::Host;
-use types::{certificate::Cause, limits};
+use holdfast_testkit::free_ports;
+use holdfast_types::{certificate::Cause, limits};
 
 /// `HOLDFAST_NAMES` sets the number of names.
 #[tokio::test]

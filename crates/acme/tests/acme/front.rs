@@ -6,8 +6,9 @@
 use crate::world::{World, span};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
-use demo::{Pebble, free_ports};
 use holdfast_acme::Host;
+use holdfast_testkit::{Pebble, free_ports};
+use holdfast_types::{DurationMs, Timestamp};
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, header, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -25,7 +26,6 @@ use std::{
     time::Duration,
 };
 use tokio::net::TcpListener;
-use types::{DurationMs, Timestamp};
 
 type Answer = Response<Full<Bytes>>;
 

@@ -1,11 +1,11 @@
 //! Getting a first certificate.
 
 use crate::world::{Stage, serve_http, span};
-use demo::{Pebble, PebbleOptions, free_ports};
 use holdfast_acme::{Config, Edges, ExternalAccount, Issuer, LETS_ENCRYPT, Secret};
+use holdfast_testkit::{Pebble, PebbleOptions, free_ports};
+use holdfast_types::certificate::Cause;
 use serde_json::json;
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
-use types::certificate::Cause;
 
 fn script(stage: &Stage, text: &str) -> PathBuf {
     let path = stage.dir.path().join("script");

@@ -1,13 +1,13 @@
 //! Certificates of a user's own.
 
 use holdfast_acme::check_upload;
+use holdfast_types::{Digest, Timestamp, limits};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     date_time_ymd,
 };
 use sha2::{Digest as _, Sha256};
 use std::{process::Command, time::UNIX_EPOCH};
-use types::{Digest, Timestamp, limits};
 
 /// 2026-06-01.
 const NOW: Timestamp = Timestamp::from_ms(1_780_272_000_000);

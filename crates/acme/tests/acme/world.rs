@@ -1,9 +1,14 @@
 //! A host in memory with a simulated clock. It stands in for the edge too, and answers challenges on real ports.
 
 use crate::front::Front;
-use demo::{Pebble, PebbleOptions, free_ports};
 use futures_util::FutureExt;
 use holdfast_acme::{Certificate, Config, Edges, Host, HostError, Issuer, Secret, Wanted};
+use holdfast_testkit::{Pebble, PebbleOptions, free_ports};
+use holdfast_types::{
+    DurationMs, HostName, HostPattern, Timestamp,
+    certificate::{Cause, Facts, Ledger, Renewal},
+    plan::Challenge,
+};
 use parking_lot::{Mutex, MutexGuard};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::{
@@ -24,11 +29,6 @@ use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
     sync::Notify,
-};
-use types::{
-    DurationMs, HostName, HostPattern, Timestamp,
-    certificate::{Cause, Facts, Ledger, Renewal},
-    plan::Challenge,
 };
 
 /// How long the issuer may go without a write before a test fails.

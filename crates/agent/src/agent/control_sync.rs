@@ -2,9 +2,13 @@
 
 use super::Inner;
 use crate::{instance::supervisor::add_one, logs, network::Policy, state::plan_store::Refusal};
-use api::{LogsAsk, NodeMessage};
 use futures_util::StreamExt;
-use rt::{Backoff, Clock, SystemClock, jittered};
+use holdfast_api::{LogsAsk, NodeMessage};
+use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
+use holdfast_types::{
+    VolumeId, limits,
+    plan::{Lease, Listening, NodePlan, NodeRole, StoredImages},
+};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -14,10 +18,6 @@ use std::{
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
-};
-use types::{
-    VolumeId, limits,
-    plan::{Lease, Listening, NodePlan, NodeRole, StoredImages},
 };
 
 impl Inner {

@@ -8,17 +8,17 @@ use crate::{
     network::firewall::RulesetMonitor,
     runtime::scratch,
 };
-use rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    Digest, InstanceId, limits,
+    plan::{Change, Desired, InstancePlan},
+};
 use std::{
     collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
-use types::{
-    Digest, InstanceId, limits,
-    plan::{Change, Desired, InstancePlan},
-};
 
 impl Inner {
     /// Sends the instances and their readiness to the resolver after each change.

@@ -35,8 +35,14 @@ use crate::{
     },
     volumes::{self, Volumes},
 };
+use holdfast_rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
+use holdfast_types::{
+    Generation, HostPattern, InstanceId,
+    history::Held,
+    limits,
+    plan::{Change, NodePlan, Reason},
+};
 use parking_lot::Mutex;
-use rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fs::Permissions,
@@ -51,12 +57,6 @@ use tokio::{
     task::{Id, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
-use types::{
-    Generation, HostPattern, InstanceId,
-    history::Held,
-    limits,
-    plan::{Change, NodePlan, Reason},
-};
 
 /// The agent could not start.
 #[derive(Debug, thiserror::Error)]
@@ -213,7 +213,7 @@ impl Agent {
     }
 
     /// Resources for instances: as configured, else those of the machine.
-    pub fn capacity(&self) -> types::plan::Capacity {
+    pub fn capacity(&self) -> holdfast_types::plan::Capacity {
         self.inner.config.capacity.unwrap_or_else(crate::host::capacity::capacity)
     }
 
@@ -294,7 +294,7 @@ async fn open_volumes(
     let (node, paths) = (config.node, AgentPaths::new(&config.data_dir));
     let open = move || {
         Volumes::open(volumes::Context {
-            pool: pool::Pool::open(&paths.pool),
+            pool: holdfast_pool::Pool::open(&paths.pool),
             node,
             disk,
             paths,

@@ -3,6 +3,7 @@
 //! Neither an archive nor a volume is trusted. Paths are walked one name at a time from an open directory, and no symbolic
 //! link is followed, so nothing outside that directory is read or written.
 
+use holdfast_types::limits;
 use rustix::{
     fs::{self, AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid},
     io::Errno,
@@ -21,7 +22,6 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 use tar::{Builder, Entry, EntryType, Header};
-use types::limits;
 
 /// The name of a file until it is whole.
 const PARTIAL: &str = ".holdfast-copy";

@@ -17,7 +17,11 @@ use crate::{
         rootfs,
     },
 };
-use client::{Client, Config, Platform, Settings, Source};
+use holdfast_client::{Client, Config, Platform, Settings, Source};
+use holdfast_types::{
+    Name, NamespacePath, NodeId, limits,
+    plan::{InstanceSpec, NodePlan, Reason},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -31,10 +35,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
-use types::{
-    Name, NamespacePath, NodeId, limits,
-    plan::{InstanceSpec, NodePlan, Reason},
-};
 
 /// The mount point in instances.
 pub(crate) const FILES: &str = "/run/config";
@@ -148,7 +148,7 @@ impl ConfigFiles {
             drop(self.follow_set(&mut state, spec).await);
         }
         let containers = Arc::clone(containers);
-        let existing = rt::blocking(move || {
+        let existing = holdfast_rt::blocking(move || {
             let ids = containers.on_disk().ok()?;
             Some(ids.iter().filter_map(|id| Some(containers.started_with(*id)?.spec)).collect::<Vec<_>>())
         });
@@ -163,7 +163,7 @@ impl ConfigFiles {
         state.sets.retain(|dir, _| sets.contains(dir));
         state.clients.retain(|client, _| clients.contains(client));
         let mounts = self.dir.join("mounts");
-        if let Ok(Err(error)) = rt::blocking(move || remove_others(&mounts, &sets)).await {
+        if let Ok(Err(error)) = holdfast_rt::blocking(move || remove_others(&mounts, &sets)).await {
             tracing::warn!(%error, "unused configuration files cannot be removed; retrying with the next plan");
         }
     }
@@ -198,7 +198,8 @@ impl ConfigFiles {
             ..Settings::new(org.clone(), namespace.clone())
         };
         let servers = self.link.config(org, namespace);
-        let opened = rt::blocking(move || Client::open(settings, servers, Platform::default())).await;
+        let opened =
+            holdfast_rt::blocking(move || Client::open(settings, servers, Platform::default())).await;
         let (client, config) = opened.ok()?.expect("only a bootstrap file can be invalid, and there is none");
         let end = CancellationToken::new();
         state.tasks.spawn(client.run(end.clone()));
@@ -226,14 +227,14 @@ async fn write_updates(
 ) {
     let (mut written, mut problem) = (None, None);
     loop {
-        let is_new = |known: &client::Known| {
+        let is_new = |known: &holdfast_client::Known| {
             let same = written.as_ref().is_some_and(|old| Arc::ptr_eq(old, &known.document));
             known.source != Source::Nothing && !same
         };
         let Some(known) = config.wait_until(is_new).await else { return };
         let (to, of, document) = (dir.clone(), namespace.clone(), known.document.clone());
         let (is_live, began) = (known.source == Source::Live, Instant::now());
-        let done = rt::blocking(move || {
+        let done = holdfast_rt::blocking(move || {
             // The files can be newer than the cached document if the agent ended between writing both.
             if !is_live && tree::written_event(&to, &of).is_some_and(|event| event > document.event) {
                 return Ok(());
@@ -278,11 +279,11 @@ fn remove_others(dir: &Path, used: &BTreeSet<PathBuf>) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::{ClientError, ClientWord, ConfigNews, ConfigNewsPage, WatchQuery};
     use async_trait::async_trait;
-    use client::{News, Server};
     use futures_util::{StreamExt as _, stream};
-    use types::{Epoch, EventId};
+    use holdfast_api::{ClientError, ClientWord, ConfigNews, ConfigNewsPage, WatchQuery};
+    use holdfast_client::{News, Server};
+    use holdfast_types::{Epoch, EventId};
 
     /// A server without news, which receives the reports of its client.
     #[derive(Debug)]

@@ -11,7 +11,8 @@
 //! - the content of a version never changes.
 
 use crate::runtime::rootfs;
-use client::{Document, form};
+use holdfast_client::{Document, form};
+use holdfast_types::{ConfigKey, EventId, Name, NamespacePath, ValueKind};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeSet,
@@ -19,7 +20,6 @@ use std::{
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
 };
-use types::{ConfigKey, EventId, Name, NamespacePath, ValueKind};
 
 /// The maximum length of a file name.
 const FILE_NAME: usize = 255;
@@ -33,7 +33,7 @@ pub(crate) fn set_name(org: &Name, namespaces: &[NamespacePath]) -> String {
         hash.update(b"\n");
         hash.update(namespace.as_str());
     }
-    types::hex::encode(&hash.finalize()[..8])
+    holdfast_types::hex::encode(&hash.finalize()[..8])
 }
 
 /// Writes the values of a namespace below `dir`, if they have changed.
@@ -137,7 +137,7 @@ fn forget_others(dir: &Path, name: &str, keep: &[Option<PathBuf>]) -> io::Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::ValueRow;
+    use holdfast_api::ValueRow;
     use serde_json::{Value, json};
     use std::sync::Arc;
 

@@ -1,5 +1,6 @@
 //! Queries the nameservers of the host.
 
+use holdfast_types::limits;
 use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};
 use std::{
@@ -12,7 +13,6 @@ use tokio::{
     net::{TcpStream, UdpSocket},
     time::timeout,
 };
-use types::limits;
 
 /// Parses the nameservers of a `resolv.conf`. The default is the host itself, as in the C library.
 pub(super) fn nameservers(text: &str) -> Vec<SocketAddr> {

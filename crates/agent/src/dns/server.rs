@@ -6,6 +6,7 @@ use super::{
     table::{Entry, Found, Table},
 };
 use crate::process::helper;
+use holdfast_types::limits;
 use parking_lot::Mutex;
 use rustix::fs::Stat;
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,6 @@ use std::{
     time::Duration,
 };
 use tokio::{net::TcpStream, time::timeout};
-use types::limits;
 
 /// The file with the instances, written by the agent.
 pub(super) const TABLE: &str = "table.json";
@@ -48,7 +48,7 @@ pub(crate) struct Report {
 pub fn run(directory: &Path) -> io::Result<()> {
     let runtime = helper::enter(directory)?;
     let (udp, tcp) = (io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?);
-    rt::block_on(&runtime, async {
+    holdfast_rt::block_on(&runtime, async {
         let server = Arc::new(Server::new(udp, tcp, TABLE.into(), "/etc/resolv.conf".into())?);
         tokio::select! {
             stop = helper::stop_requested() => drop(stop?),

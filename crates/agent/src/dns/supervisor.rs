@@ -10,8 +10,9 @@ use crate::{
     process::helper::{Helper, is_same_program},
     runtime::monitor::Process,
 };
+use holdfast_rt::Backoff;
+use holdfast_types::{StopSignal, limits};
 use parking_lot::Mutex;
-use rt::Backoff;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use simple_dns::{CLASS, Name, Packet, Question, TYPE, rdata::RData};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -24,7 +25,6 @@ use std::{
     time::Duration,
 };
 use tokio::{net::UdpSocket, sync::watch, time::timeout};
-use types::{StopSignal, limits};
 
 const PORT: u16 = 53;
 

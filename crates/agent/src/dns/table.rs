@@ -1,11 +1,11 @@
 //! The instances that the resolver knows.
 
+use holdfast_types::{Name, network::RemoteEnv, plan::InstanceSpec};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
-use types::{Name, network::RemoteEnv, plan::InstanceSpec};
 
 /// The content of `table.json`, which the agent writes for the resolver.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The capacity of this machine for instances.
 
-use types::{ByteSize, MilliCpu, limits, plan::Capacity};
+use holdfast_types::{ByteSize, MilliCpu, limits, plan::Capacity};
 
 /// The processors and the available memory: the total without [`limits::MEMORY_HEADROOM`] and a sixteenth, which the system
 /// and the agent need.

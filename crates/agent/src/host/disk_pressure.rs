@@ -1,9 +1,9 @@
 //! Detects that the host's disk is almost full. The limits for the start and the end of this state differ, so that it does
 //! not change all the time.
 
+use holdfast_types::{limits, plan::Reason};
 use rustix::fs::StatVfs;
 use std::path::Path;
-use types::{limits, plan::Reason};
 
 /// The space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

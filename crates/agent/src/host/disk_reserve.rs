@@ -5,8 +5,9 @@
 //! Only so much is given up each time, because whatever filled the disk would take the rest.
 
 use super::disk_pressure;
+use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_types::ByteSize;
 use parking_lot::Mutex;
-use rt::{Disk, DiskError, DiskFile, DiskLock};
 use rustix::fs::FallocateFlags;
 use std::{
     fs::File,
@@ -15,7 +16,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use types::ByteSize;
 
 /// The size of the reserve; a 64th of a small disk.
 const RESERVE: ByteSize = ByteSize::from_mib(16);

@@ -2,6 +2,7 @@
 //! Earlier versions also stored compressed layers here, which are still used.
 
 use super::{error::PullError, store::ok_if_missing};
+use holdfast_types::{ByteSize, Digest};
 use sha2::{Digest as _, Sha256};
 use std::{
     fs::{self, File},
@@ -10,7 +11,6 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 use tokio::task::spawn_blocking;
-use types::{ByteSize, Digest};
 
 /// The directory of blobs.
 pub(crate) struct Blobs {
@@ -36,7 +36,7 @@ impl Blobs {
         let file = self.cached(digest).await?;
         spawn_blocking(move || {
             let mut bytes = Vec::new();
-            let limit = types::limits::IMAGE_DOCUMENT.bytes();
+            let limit = holdfast_types::limits::IMAGE_DOCUMENT.bytes();
             file.take(limit).read_to_end(&mut bytes).ok().map(|_| bytes)
         })
         .await

@@ -1,7 +1,7 @@
 //! Downloads of layers. A layer is unpacked during its download, and an interrupted download is resumed.
 
 use super::error::PullError;
-use oci::{Descriptor, FetchError, Source};
+use holdfast_oci::{Descriptor, FetchError, Source};
 use parking_lot::{Condvar, Mutex};
 use std::{
     fmt,

@@ -1,11 +1,11 @@
 //! Errors of pulling and storing images.
 
-use oci::FetchError;
-use std::{fmt, io, path::PathBuf};
-use types::{
+use holdfast_oci::FetchError;
+use holdfast_types::{
     ByteSize, Digest,
     plan::{PinnedImage, Reason},
 };
+use std::{fmt, io, path::PathBuf};
 
 /// The image cache cannot be opened.
 #[derive(Debug, thiserror::Error)]

@@ -3,6 +3,7 @@
 //! A layer is used before it is durable. Its marker names the boot until then, and a layer of an earlier boot is
 //! deleted: a power failure can leave empty files of the right name and size.
 
+use holdfast_types::{ByteSize, Digest};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
@@ -15,7 +16,6 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use types::{ByteSize, Digest};
 
 /// The version of the marker. Layers with another one are deleted.
 const VERSION: u32 = 1;

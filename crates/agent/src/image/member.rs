@@ -5,10 +5,10 @@
 
 use super::{error::PullError, stream::Stream, tree::Attributes};
 use bytes::Bytes;
+use holdfast_types::limits;
 use rustix::fs::Timespec;
 use std::ops::Range;
 use tar::{EntryType, Header, PaxExtensions};
-use types::limits;
 
 /// The type of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,6 +32,6 @@ mod unpack_tests;
 mod whiteout;
 
 pub use error::{ImageError, ImageErrorKind, OpenError};
-pub use oci::ImageConfig;
+pub use holdfast_oci::ImageConfig;
 pub(crate) use store::Pulls;
 pub use store::{Evict, ImageStore, UnpackedImage};

@@ -15,10 +15,10 @@ use super::{
     tree::Tree,
     unpack,
 };
-use oci::{Descriptor, ImageConfig, ImageManifest, Platform, Source, Standing};
+use holdfast_oci::{Descriptor, ImageConfig, ImageManifest, Platform, Source, Standing};
+use holdfast_types::{Digest, limits, plan::PinnedImage, registry::Credential};
 use std::{fs, io::Read, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
-use types::{Digest, limits, plan::PinnedImage, registry::Credential};
 
 /// The compressed content of a layer.
 enum Packed {

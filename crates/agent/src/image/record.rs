@@ -1,7 +1,8 @@
 //! The record of a cached image: its configuration and its layers.
 
 use super::layer::read_json;
-use oci::ImageConfig;
+use holdfast_oci::ImageConfig;
+use holdfast_types::{ByteSize, Digest, limits, plan::PinnedImage};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, FileTimes},
@@ -9,7 +10,6 @@ use std::{
     path::{Path, PathBuf},
     time::SystemTime,
 };
-use types::{ByteSize, Digest, limits, plan::PinnedImage};
 
 /// The version of the record. Images with another one are pulled again.
 const VERSION: u32 = 1;

@@ -12,7 +12,12 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use oci::{Descriptor, ImageConfig, Registries, Source};
+use holdfast_oci::{Descriptor, ImageConfig, Registries, Source};
+use holdfast_types::{
+    ByteSize, Digest, Timestamp, limits,
+    plan::{PinnedImage, StoredImage, StoredImages},
+    registry::Credential,
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,11 +31,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 use tokio::sync::Semaphore;
-use types::{
-    ByteSize, Digest, Timestamp, limits,
-    plan::{PinnedImage, StoredImage, StoredImages},
-    registry::Credential,
-};
 
 /// A cached image. It is not evicted while this is referenced.
 #[derive(Debug)]

@@ -4,13 +4,13 @@
 
 use super::error::PullError;
 use bytes::Bytes;
+use holdfast_types::{ByteSize, Digest, limits};
 use sha2::{Digest as _, Sha256};
 use std::{
     io::{self, BufRead, BufReader, Read},
     sync::mpsc::{Receiver, SyncSender, sync_channel},
     thread::{self, JoinHandle},
 };
-use types::{ByteSize, Digest, limits};
 
 /// The size of an image so far, checked against its limits. Bytes are counted after decompression, which stops
 /// decompression bombs.

@@ -8,6 +8,7 @@
 //! - The layers below are never changed: other images share them. Files that this layer changes are copied first.
 
 use super::{error::PullError, stream::Budget};
+use holdfast_types::limits;
 use rustix::{
     fd::{AsFd, BorrowedFd, OwnedFd},
     fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags},
@@ -20,7 +21,6 @@ use std::{
     path::Path,
     rc::Rc,
 };
-use types::limits;
 
 /// The tree of a layer.
 pub(crate) struct Tree {

@@ -14,12 +14,12 @@ use super::{
     tree::{self, Entry, Tree},
     whiteout::{self, Whiteout},
 };
+use holdfast_types::Digest;
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use std::{
     fs::File,
     io::{Read, Write},
 };
-use types::Digest;
 
 /// Unpacks a layer and checks that the hash of its decompressed content is `diff_id`. Returns whether it hides all
 /// layers below it.
@@ -93,7 +93,10 @@ fn file(tree: &Tree, entry: &Entry, member: &Member, members: &mut Members<'_>) 
 }
 
 fn symlink(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError> {
-    if member.link.is_empty() || member.link.len() >= types::limits::IMAGE_PATH || member.link.contains(&0) {
+    if member.link.is_empty()
+        || member.link.len() >= holdfast_types::limits::IMAGE_PATH
+        || member.link.contains(&0)
+    {
         return Err(PullError::Image("it has a symbolic link with an invalid path".into()));
     }
     // The target need not be checked: links are resolved within the root, here and in the instance.

@@ -2,6 +2,7 @@
 
 use super::overlay;
 use super::{error::PullError, stream::Budget, tree::Tree, unpack};
+use holdfast_types::{Digest, limits};
 use proptest::prelude::*;
 use rustix::fd::{AsRawFd, OwnedFd};
 use sha2::{Digest as _, Sha256};
@@ -13,7 +14,6 @@ use std::{
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::PathBuf,
 };
-use types::{Digest, limits};
 
 /// A directory with layers and things beside them that must stay as they are.
 struct Bench {

@@ -7,13 +7,13 @@
 //! - an instance that is not in the plan, or is to be stopped, is stopped and then removed;
 //! - if everything is as planned, nothing is done.
 
+use holdfast_types::{
+    InstanceId,
+    plan::{Desired, InstanceSpec, NodePlan},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-};
-use types::{
-    InstanceId,
-    plan::{Desired, InstanceSpec, NodePlan},
 };
 
 /// All instances that the agent knows of.

@@ -1,8 +1,8 @@
 //! The status of running instances, which is reported with the lease.
 
+use holdfast_types::{EnvId, HostPattern, Name, limits, plan::InstanceSpec};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{EnvId, HostPattern, Name, limits, plan::InstanceSpec};
 
 /// The status of one instance, shared by its supervisor and the lease.
 #[derive(Debug, Default)]

@@ -35,8 +35,12 @@ use crate::{
     volumes::{Attachment, Volumes},
 };
 use futures_util::future::OptionFuture;
+use holdfast_rt::{Backoff, Clock, SystemClock};
+use holdfast_types::{
+    InstanceId, StopSignal, limits,
+    plan::{Change, InstanceSpec, Reason},
+};
 use parking_lot::Mutex;
-use rt::{Backoff, Clock, SystemClock};
 use std::{
     sync::{
         Arc,
@@ -47,10 +51,6 @@ use std::{
 use tokio::{
     sync::{Notify, Semaphore, watch},
     time::{Instant, sleep},
-};
-use types::{
-    InstanceId, StopSignal, limits,
-    plan::{Change, InstanceSpec, Reason},
 };
 
 /// Shared by all supervisors of an agent.

@@ -1,9 +1,9 @@
 //! Configuration of instances: available before they start, updated without a restart, and kept without a server.
 
 use super::*;
-use api::{ClientError, ConfigNews, ConfigNewsPage, ValueRow, WatchQuery};
-use client::{News, Server};
-use types::{EventId, plan::Reason};
+use holdfast_api::{ClientError, ConfigNews, ConfigNewsPage, ValueRow, WatchQuery};
+use holdfast_client::{News, Server};
+use holdfast_types::{EventId, plan::Reason};
 
 /// Serves one value, which is the number of its event.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl Board {
         }
         let row = ValueRow {
             key: "web/port".parse().expect("a key"),
-            kind: types::ValueKind::Number,
+            kind: holdfast_types::ValueKind::Number,
             value: event.into(),
             description: String::new(),
             tags: Vec::new(),
@@ -34,7 +34,7 @@ impl Board {
             shadows: None,
         };
         let (release, event) = (event as u32, EventId::new(event));
-        let (epoch, log) = (types::Epoch::new(1), "test".to_owned());
+        let (epoch, log) = (holdfast_types::Epoch::new(1), "test".to_owned());
         Ok(vec![ConfigNews {
             event,
             epoch,
@@ -62,7 +62,13 @@ impl Server for Asked {
     async fn page(&self, query: &WatchQuery) -> Result<ConfigNewsPage, ClientError> {
         let news = self.0.news(query.after)?;
         let after = news.last().map_or(query.after.unwrap_or_default(), |last| last.event);
-        Ok(ConfigNewsPage { news, after, epoch: types::Epoch::new(1), log: "test".into(), age_ms: None })
+        Ok(ConfigNewsPage {
+            news,
+            after,
+            epoch: holdfast_types::Epoch::new(1),
+            log: "test".into(),
+            age_ms: None,
+        })
     }
 
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError> {

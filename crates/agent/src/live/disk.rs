@@ -1,8 +1,8 @@
 //! A host with a full disk.
 
 use super::*;
+use holdfast_types::{ByteSize, VolumeId, plan::Reason};
 use std::{fs, io::Write};
-use types::{ByteSize, VolumeId, plan::Reason};
 
 #[tokio::test]
 async fn fm_j1_a_full_disk_stops_new_instances_only_and_mends_by_itself() {
@@ -24,7 +24,8 @@ async fn fm_j1_a_full_disk_stops_new_instances_only_and_mends_by_itself() {
     })
     .await;
     let (its_number, bound) = new_id();
-    let mount = types::volume::Mount { volume: VolumeId::from_u128(1), path: "/data".into(), owner: None };
+    let mount =
+        holdfast_types::volume::Mount { volume: VolumeId::from_u128(1), path: "/data".into(), owner: None };
     let with_volume = (bound, Desired::Running, InstanceSpec { volumes: vec![mount], ..web(its_number) });
     host.control.declare(2, &[old.clone(), new.clone(), with_volume]);
     let lacks = |change: &Change| matches!(change, Change::Waiting { reason: Reason::VolumeUnavailable, .. });
@@ -47,7 +48,7 @@ async fn fm_j1_on_a_full_disk_old_logs_go_and_volumes_and_reports_go_on() {
     let made = std::process::Command::new("sh").args(["-c", script]).args([&image, &data]).output();
     host.small_disk = Some(Small(data.clone()));
     assert!(made.as_ref().is_ok_and(|made| made.status.success()), "{made:?}");
-    let (pool, volume) = (pool::Pool::open(&host.paths().pool), VolumeId::from_u128(1));
+    let (pool, volume) = (holdfast_pool::Pool::open(&host.paths().pool), VolumeId::from_u128(1));
     pool.create(volume, ByteSize::from_mib(32)).expect("created");
     let in_volume = pool.mount(volume).expect("mounted").join("file");
     let old_log = host.paths().logs.join("env/instance");
@@ -84,7 +85,7 @@ async fn fm_j1_on_a_full_disk_old_logs_go_and_volumes_and_reports_go_on() {
     wait_until("the reserve is whole again", || reserve() == whole_reserve).await;
     assert_eq!(fs::metadata(&in_volume).expect("kept").len(), written);
     host.kill_agent().await;
-    pool::release(&host.paths().pool).expect("released");
+    holdfast_pool::release(&host.paths().pool).expect("released");
 }
 
 /// Appends to a file until its file system is full, and returns its length.

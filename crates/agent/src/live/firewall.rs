@@ -2,6 +2,7 @@
 //! in the network of the host. Forwarding is enabled on the host, as on a router.
 
 use super::*;
+use holdfast_types::plan::Reason;
 use rustix::{
     net::sockopt::set_ipv6_freebind,
     thread::{CapabilitySet, LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe},
@@ -13,7 +14,6 @@ use std::{
     os::fd::AsFd,
     process::{Child, Command, Stdio},
 };
-use types::plan::Reason;
 
 pub(super) const HOST: Ipv6Addr = Ipv6Addr::new(0xfd99, 0, 0, 0, 0, 0, 0, 1);
 pub(super) const MACHINE: Ipv6Addr = Ipv6Addr::new(0xfd99, 0, 0, 0, 0, 0, 0, 2);

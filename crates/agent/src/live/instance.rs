@@ -1,7 +1,7 @@
 //! One instance: start, isolation, limits, stop.
 
 use super::*;
-use types::{ByteSize, DurationMs, plan::Reason};
+use holdfast_types::{ByteSize, DurationMs, plan::Reason};
 
 #[tokio::test]
 async fn an_instance_starts_answers_on_its_own_address_and_reports() {
@@ -160,7 +160,7 @@ async fn a_hostile_plan_changes_nothing() {
     let pid = host.pid(id);
     let empty = |generation| fixtures::plan(generation, &[]);
     let hostile = [
-        NodePlan { node: types::NodeId::from_u128(78), ..empty(6) },
+        NodePlan { node: holdfast_types::NodeId::from_u128(78), ..empty(6) },
         NodePlan { cluster: "other".into(), ..empty(6) },
         empty(5),
         {

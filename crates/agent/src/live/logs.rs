@@ -1,8 +1,8 @@
 //! The output of real instances with the real monitor.
 
 use super::*;
-use api::LogSelect;
-use types::limits;
+use holdfast_api::LogSelect;
+use holdfast_types::limits;
 
 impl Host {
     /// The agent's response to a request for all stored output of an instance.

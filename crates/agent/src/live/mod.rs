@@ -33,10 +33,16 @@ use crate::{
     fixtures,
     runtime::rootfs,
 };
-use api::{ClientError, LeaseAnswer, LogsAsk, NodeMessage, NodeRegistry, NodeSecrets};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
+use holdfast_api::{ClientError, LeaseAnswer, LogsAsk, NodeMessage, NodeRegistry, NodeSecrets};
+use holdfast_types::{
+    EnvId, Generation, InstanceId, Timestamp, VolumeId,
+    manifest::{Health, HealthKind},
+    plan::{Change, Desired, InstancePlan, InstanceSpec, Lease, NodePlan, PinnedImage, Transition},
+    volume::{BackupStore, VolumePlan, VolumeReport},
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,12 +55,6 @@ use std::{
 };
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
-use types::{
-    EnvId, Generation, InstanceId, Timestamp, VolumeId,
-    manifest::{Health, HealthKind},
-    plan::{Change, Desired, InstancePlan, InstanceSpec, Lease, NodePlan, PinnedImage, Transition},
-    volume::{BackupStore, VolumePlan, VolumeReport},
-};
 
 /// The timeout of conditions that a test waits for.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -116,7 +116,7 @@ impl Control {
         self.plan.send_replace(Some(NodePlan {
             node: fixtures::NODE,
             cluster: "test".into(),
-            epoch: types::Epoch::new(1),
+            epoch: holdfast_types::Epoch::new(1),
             generation: Generation::new(generation),
             adoption: None,
             instances: instances.iter().map(planned).collect(),
@@ -167,7 +167,7 @@ impl Control {
 impl ControlLink for Arc<Control> {
     async fn stream(
         &self,
-        held: types::history::Held,
+        held: holdfast_types::history::Held,
     ) -> Result<BoxStream<'static, Result<NodeMessage, ClientError>>, ClientError> {
         self.check()?;
         let plans = tokio_stream(self.plan.subscribe()).filter_map(move |plan| async move {
@@ -247,7 +247,11 @@ impl ControlLink for Arc<Control> {
         self.servers.clone()
     }
 
-    fn config(&self, _: &types::Name, _: &types::NamespacePath) -> Vec<Arc<dyn client::Server>> {
+    fn config(
+        &self,
+        _: &holdfast_types::Name,
+        _: &holdfast_types::NamespacePath,
+    ) -> Vec<Arc<dyn holdfast_client::Server>> {
         vec![Arc::new(config::Asked(Arc::clone(&self.config)))]
     }
 }
@@ -341,12 +345,12 @@ impl Host {
             edges: self.edges.clone(),
             services: self.services.clone(),
             instance_range: self.range,
-            registries: egress::Policy::default().into(),
+            registries: holdfast_egress::Policy::default().into(),
             logs_to: Vec::new(),
             program: None,
         };
         self.add_image();
-        Agent::start(config, Arc::new(rt::RealDisk), Arc::new(Arc::clone(&self.control))).await
+        Agent::start(config, Arc::new(holdfast_rt::RealDisk), Arc::new(Arc::clone(&self.control))).await
     }
 
     /// Adds the directory `image` to the image cache, in the form of an earlier version.
@@ -360,7 +364,7 @@ impl Host {
         std::os::unix::fs::symlink(self.dir.path().join("image"), dir.join("rootfs")).expect("a link");
         let config = crate::image::ImageConfig::default();
         let record = serde_json::json!({
-            "version": 1, "digest": digest, "unpacked": types::ByteSize::from_mib(1), "config": config
+            "version": 1, "digest": digest, "unpacked": holdfast_types::ByteSize::from_mib(1), "config": config
         });
         std::fs::write(dir.join("complete"), record.to_string()).expect("written");
     }
@@ -454,7 +458,7 @@ impl Drop for Host {
             );
             let _ = ["secrets", "root"].map(|name| rootfs::unmount(&entry.path().join(name)));
         }
-        let _ = pool::release(&paths.pool);
+        let _ = holdfast_pool::release(&paths.pool);
         run("nft", &["delete", "table", "inet", &paths.name]);
         if let Some(realm) = paths.runtime.parent() {
             let _ = std::fs::remove_dir_all(realm);
@@ -496,9 +500,9 @@ fn web(number: u128) -> InstanceSpec {
     spec.ports = [("http".parse().expect("a name"), 8080)].into();
     spec.health = Some(Health {
         path: Some("/".into()),
-        interval: types::DurationMs::from_ms(100),
-        timeout: types::DurationMs::from_ms(500),
-        grace: types::DurationMs::from_secs(10),
+        interval: holdfast_types::DurationMs::from_ms(100),
+        timeout: holdfast_types::DurationMs::from_ms(500),
+        grace: holdfast_types::DurationMs::from_secs(10),
         ..Health::new(HealthKind::Http, Some("http".parse().expect("a name")))
     });
     spec

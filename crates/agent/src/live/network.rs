@@ -148,7 +148,7 @@ async fn instances_reach_only_their_environment_and_the_internet() {
     let edge = TcpListener::bind((HOST_FOUR, 0)).expect("a free port");
     let edge_port = edge.local_addr().expect("bound").port();
     assert!(!connects(red.pid, (HOST_FOUR, edge_port)).await);
-    mark(&edge, types::limits::EDGE_MARK);
+    mark(&edge, holdfast_types::limits::EDGE_MARK);
     assert!(connects(red.pid, (HOST_FOUR, edge_port)).await, "routes lead to other apps, by this way too");
     who(53);
     assert_eq!(arrives(red.pid, (gateway, 53)).await, Ok(red.addresses[1].to_string()), "its resolver");

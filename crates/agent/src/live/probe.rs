@@ -1,7 +1,7 @@
 //! Probes of real instances: by listening ports, by a program, and over the network.
 
 use super::*;
-use types::{DurationMs, plan::Defaults};
+use holdfast_types::{DurationMs, plan::Defaults};
 
 /// An instance without a probe: it is ready when it listens.
 fn unprobed(number: u128, text: &str) -> InstanceSpec {

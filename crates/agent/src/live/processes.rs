@@ -1,7 +1,7 @@
 //! Processes of an instance: reaping, stop signals, and reports about those that end early.
 
 use super::*;
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs,
     plan::{Defaults, Reason},
 };

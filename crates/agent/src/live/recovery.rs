@@ -1,7 +1,7 @@
 //! Recovery after failures of the agent, the control plane, and the host.
 
 use super::*;
-use types::plan::Reason;
+use holdfast_types::plan::Reason;
 
 #[tokio::test]
 async fn fm_g_agent_restart_adopts_running_instances() {

@@ -1,8 +1,8 @@
 //! Instances with images from the real image store: a registry on loopback, `umoci`, `skopeo`.
 
 use super::*;
+use holdfast_types::plan::Reason;
 use std::process::{Child, Command, Stdio};
-use types::plan::Reason;
 
 /// A registry that can be killed and started again on the same port and storage.
 struct Registry {

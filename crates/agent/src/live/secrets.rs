@@ -1,8 +1,8 @@
 //! Secrets of instances: passed in memory, stored encrypted, and waited for if they are missing.
 
 use super::*;
-use api::SecretText;
-use types::plan::Reason;
+use holdfast_api::SecretText;
+use holdfast_types::plan::Reason;
 
 const VALUE: &str = "correct horse 'battery' staple";
 

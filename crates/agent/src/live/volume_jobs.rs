@@ -4,7 +4,7 @@ use super::{
     volumes::{Planned, VOLUME, empty, host_with_writer, stopped, writer},
     *,
 };
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs,
     manifest::{BackupPolicy, SnapshotPolicy},
     volume::{Backup, Condition, DesiredVolume, Origin, Task, TaskResult},
@@ -30,8 +30,8 @@ fn assert_failed(result: &TaskResult, words: &[&str]) {
 
 /// Bytes that do not compress.
 fn noise(length: usize) -> Vec<u8> {
-    use rt::Random;
-    let random = rt::SimRandom::new(1);
+    use holdfast_rt::Random;
+    let random = holdfast_rt::SimRandom::new(1);
     (0..length / 16).flat_map(|_| random.u128().to_le_bytes()).collect()
 }
 
@@ -114,7 +114,8 @@ impl Host {
         let own = mounts.lines().filter(|line| line.contains(&*self.data().to_string_lossy()));
         let left: Vec<_> = own.filter(|line| line.contains("one-offs") || line.contains("aside")).collect();
         assert_eq!(left, [""; 0]);
-        let names = rt::Disk::list(&rt::RealDisk, &self.paths().pool.join("mnt")).expect("listed");
+        let names =
+            holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &self.paths().pool.join("mnt")).expect("listed");
         assert!(!names.iter().any(|name| name.contains("aside") || name.contains("backup")), "{names:?}");
     }
 }
@@ -307,8 +308,10 @@ async fn jobs_that_a_crash_interrupts_run_again_and_snapshots_do_not_wait_for_th
     host.change_volume(|plan| plan.backup = slow);
     let backup = host.ask(Task::Backup);
     let entries = host.paths().pool.join("mnt");
-    let has_snapshot =
-        || rt::Disk::list(&rt::RealDisk, &entries).is_ok_and(|all| all.concat().contains("backup"));
+    let has_snapshot = || {
+        holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &entries)
+            .is_ok_and(|all| all.concat().contains("backup"))
+    };
     wait_until("the backup runs", has_snapshot).await;
     assert_eq!(host.task(Task::Snapshot).await, TaskResult::Snapshot(1));
     assert!(!host.report().results.contains_key(&backup));
@@ -332,7 +335,10 @@ async fn jobs_that_a_crash_interrupts_run_again_and_snapshots_do_not_wait_for_th
     assert_eq!(host.read_in_volume("log"), "+a ", "the instance was left alone");
     host.change_volume(|plan| plan.desired = DesiredVolume::Fenced);
     wait_until("it is cancelled", || processes_with(&marker).is_empty()).await;
-    let has_copy = || rt::Disk::list(&rt::RealDisk, &entries).is_ok_and(|all| all.concat().contains("aside"));
+    let has_copy = || {
+        holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &entries)
+            .is_ok_and(|all| all.concat().contains("aside"))
+    };
     wait_until("its copy is removed", || !has_copy()).await;
     host.assert_tidy();
     assert_eq!((host.report().verify_failure, host.report().snapshots.len()), (None, 1));

@@ -1,12 +1,12 @@
 //! Volumes with a real pool and real instances.
 
 use super::*;
-use std::os::unix::fs::{FileExt, MetadataExt};
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs,
     plan::Reason,
     volume::{Condition, DesiredVolume, Mount, Origin},
 };
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 pub(super) const VOLUME: VolumeId = VolumeId::from_u128(1);
 
@@ -106,7 +106,7 @@ impl Host {
         self.kill_agent_and_threads().await;
         self.cut_power(id);
         let paths = self.paths();
-        wait_until("the pool is released", || pool::cut_power(&paths.pool).is_ok()).await;
+        wait_until("the pool is released", || holdfast_pool::cut_power(&paths.pool).is_ok()).await;
     }
 }
 
@@ -172,7 +172,7 @@ async fn there_is_one_writer_whatever_the_plan_says_and_across_a_restart_of_the_
 #[tokio::test]
 async fn waiting_instances_do_not_keep_others_from_starting() {
     let (mut host, (number, other)) = (Host::new(), new_id());
-    let waiting: Vec<Planned> = (0..types::limits::AGENT_STARTS).map(|_| writer("w", 1)).collect();
+    let waiting: Vec<Planned> = (0..holdfast_types::limits::AGENT_STARTS).map(|_| writer("w", 1)).collect();
     host.start_agent().await;
     host.plan_volume(&waiting.iter().collect::<Vec<_>>(), |_| ());
     for (id, ..) in &waiting {

@@ -1,6 +1,7 @@
-//! Receives the access logs of this node's instances from edges ([`types::access_log`]).
+//! Receives the access logs of this node's instances from edges ([`holdfast_types::access_log`]).
 
 use super::Store;
+use holdfast_types::{InstanceId, Timestamp, access_log, limits, plan::NodePlan};
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
@@ -14,7 +15,6 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use types::{InstanceId, Timestamp, access_log, limits, plan::NodePlan};
 
 /// Listens for edges, from the first plan that has an instance: its address names the socket.
 pub(crate) async fn receive(store: Arc<Store>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
@@ -35,7 +35,7 @@ pub(crate) async fn receive(store: Arc<Store>, mut plans: watch::Receiver<Option
 /// Takes one batch after another, forever.
 pub(super) async fn listen(store: &Arc<Store>, network: u64) {
     let socket = access_log::socket(network);
-    let mut backoff = rt::Backoff::restart();
+    let mut backoff = holdfast_rt::Backoff::restart();
     let listener = loop {
         match UnixListener::bind(&socket) {
             Ok(listener) => break listener,

@@ -6,6 +6,7 @@ use super::{
     lines::Record,
     store::{Log, Part, Position, Store, parts},
 };
+use holdfast_types::{EnvId, InstanceId, Timestamp};
 use std::{
     fs::{self, File},
     io::{self, BufReader, Read, Seek, SeekFrom},
@@ -13,7 +14,6 @@ use std::{
     path::Path,
     sync::Arc,
 };
-use types::{EnvId, InstanceId, Timestamp};
 
 const CHUNK: usize = 64 << 10;
 

@@ -3,7 +3,7 @@
 //! The monitor writes `time stream F text` for the end of a line, and `time stream P text` for other parts of it. Parts of
 //! lines on standard output and standard error can alternate, so each stream is joined separately.
 
-use api::LogStream;
+use holdfast_api::LogStream;
 
 /// Longer lines are split.
 const LINE: usize = 1 << 20;

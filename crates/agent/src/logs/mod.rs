@@ -14,12 +14,13 @@ pub(crate) use deliver::{Delivery, deliver, forget_others};
 pub use deliver::{Receiver, UnknownReceiver};
 pub(crate) use store::Store;
 
-use api::{LogLine, LogRow, LogStream, LogsAsk};
 use bytes::Bytes;
 use cursor::{Cursor, Step};
 use futures_util::stream::{self, BoxStream, StreamExt};
+use holdfast_api::{LogLine, LogRow, LogStream, LogsAsk};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::limits;
 use lines::{Joiner, Line};
-use rt::{Clock, SystemClock};
 use std::{
     collections::VecDeque,
     io,
@@ -27,7 +28,6 @@ use std::{
     time::{Duration, Instant},
 };
 use store::{Position, Writer, pause};
-use types::limits;
 
 /// The size of one part of an answer.
 const PART: usize = 64 << 10;
@@ -53,7 +53,7 @@ pub(crate) fn answer(store: Arc<Store>, ask: LogsAsk) -> BoxStream<'static, Byte
     reader.flat_map(text_of).boxed()
 }
 
-fn list(store: &Store, env: types::EnvId) -> Bytes {
+fn list(store: &Store, env: holdfast_types::EnvId) -> Bytes {
     let row = |(instance, origin, gone): (_, store::Origin, _)| LogRow {
         instance,
         env: origin.env_id,

@@ -23,6 +23,7 @@ use crate::{
     config::{AgentPaths, InstancePaths},
     runtime::container::Started,
 };
+use holdfast_types::{DurationMs, EnvId, InstanceId, Name, Timestamp, limits, plan::InstanceSpec};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -32,7 +33,6 @@ use std::{
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
-use types::{DurationMs, EnvId, InstanceId, Name, Timestamp, limits, plan::InstanceSpec};
 
 /// The length of time, stream and tag before the text of each record.
 const RECORD_HEAD: u64 = 45;

@@ -5,13 +5,13 @@ use crate::{
     config::{AgentPaths, InstancePaths},
     fixtures,
 };
-use api::{LogSelect, LogStream};
+use holdfast_api::{LogSelect, LogStream};
+use holdfast_types::{EnvId, InstanceId, Timestamp};
 use std::{
     fs::{File, OpenOptions},
     io::Write,
     path::Path,
 };
-use types::{EnvId, InstanceId, Timestamp};
 
 pub(super) const ID: InstanceId = InstanceId::from_u128(1);
 
@@ -176,9 +176,10 @@ async fn a_monitor_buffers_output_without_an_agent() {
 async fn send_access(network: u64, lines: &[(InstanceId, &str)]) -> u32 {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let mut batch = Vec::new();
-    lines.iter().for_each(|(instance, line)| types::access_log::push(&mut batch, *instance, line));
-    let mut agent =
-        tokio::net::UnixStream::connect(types::access_log::socket(network)).await.expect("it listens");
+    lines.iter().for_each(|(instance, line)| holdfast_types::access_log::push(&mut batch, *instance, line));
+    let mut agent = tokio::net::UnixStream::connect(holdfast_types::access_log::socket(network))
+        .await
+        .expect("it listens");
     agent.write_all(&batch).await.expect("sent");
     agent.shutdown().await.expect("closed");
     agent.read_u32().await.expect("an answer")

@@ -22,6 +22,7 @@ use crate::{
     host::preflight::{self, Tools},
     process::command::{self, ToolError},
 };
+use holdfast_types::{InstanceId, limits::EDGE_MARK};
 use parking_lot::Mutex;
 use rustix::net::{
     AddressFamily, Protocol, RecvFlags, SocketFlags, SocketType, bind, netlink, netlink::SocketAddrNetlink,
@@ -37,7 +38,6 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 use tokio::io::{Interest, unix::AsyncFd};
-use types::{InstanceId, limits::EDGE_MARK};
 
 /// What instances may send to their host: answers on connections that the host has opened, and ICMP that IP needs.
 const TO_HOST: &str = "tcp flags & (syn | ack) != syn accept

@@ -13,6 +13,10 @@ use crate::{
     host::preflight::Tools,
     process::command::{self, ToolError},
 };
+use holdfast_types::{
+    EnvId, InstanceId,
+    network::{IPV4_RANGES, IpPrefix},
+};
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,10 +25,6 @@ use std::{
     net::Ipv4Addr,
     ops::RangeInclusive,
     path::Path,
-};
-use types::{
-    EnvId, InstanceId,
-    network::{IPV4_RANGES, IpPrefix},
 };
 
 /// The prefix length of an automatic range: 4,093 instances.
@@ -297,7 +297,7 @@ pub fn host_networks() -> BTreeMap<IpPrefix, String> {
         ["-4", "-6"].into_iter().filter_map(list).flatten().filter_map(network).collect();
     // The largest are kept, on a router with a full table.
     all.sort_by_key(|(network, _)| network.length());
-    all.into_iter().take(types::limits::HOST_NETWORKS).collect()
+    all.into_iter().take(holdfast_types::limits::HOST_NETWORKS).collect()
 }
 
 /// The IPv4 prefixes of nodes that a route into the overlay would take from a network of this host, each with a message.

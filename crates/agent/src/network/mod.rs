@@ -14,6 +14,7 @@ use crate::{
     process::command::ToolError,
 };
 use firewall::{Access, Firewall};
+use holdfast_types::{EnvId, InstanceId, network::Remote, plan::NodePlan};
 use ipam::{AddressPool, Endpoint, RangeError};
 use parking_lot::Mutex;
 use remote::RemoteAccess;
@@ -21,7 +22,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv6Addr,
 };
-use types::{EnvId, InstanceId, network::Remote, plan::NodePlan};
 use veth::{InterfaceConfig, NetworkError};
 
 /// For each environment, the others that may connect to it.

@@ -6,6 +6,7 @@ use super::{
     veth::{exists, host_end},
 };
 use crate::{config::AgentPaths, process::command};
+use holdfast_types::InstanceId;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::{
     fs::File,
@@ -15,7 +16,6 @@ use std::{
     path::Path,
     time::Duration,
 };
-use types::InstanceId;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Files with the nameservers of the host. With systemd-resolved only the second one has their real addresses.

@@ -10,13 +10,13 @@ use super::{
     AllowedEnvs,
     ipam::{Endpoint, GROUPS},
 };
+use holdfast_types::{
+    EnvId, InstanceId,
+    network::{Remote, RemoteInstance},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
-use types::{
-    EnvId, InstanceId,
-    network::{Remote, RemoteInstance},
 };
 
 /// The prefix of the names of overlay interfaces.

@@ -11,10 +11,10 @@ use crate::{
     host::preflight::Tools,
     process::command::{self, ToolError},
 };
+use holdfast_types::InstanceId;
 use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};
 use sha2::{Digest as _, Sha256};
 use std::net::{Ipv4Addr, Ipv6Addr};
-use types::InstanceId;
 
 /// The network interface of an instance could not be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,7 +35,7 @@ pub(crate) enum NetworkError {
 /// The name of the host's end. Names of interfaces have at most 15 bytes.
 pub(crate) fn host_end(id: InstanceId) -> String {
     let digest = Sha256::digest(id.as_u128().to_be_bytes());
-    format!("hf{}", types::hex::encode(&digest[..6]))
+    format!("hf{}", holdfast_types::hex::encode(&digest[..6]))
 }
 
 fn ipv6_is_on() -> bool {

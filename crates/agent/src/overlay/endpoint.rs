@@ -1,10 +1,10 @@
 //! Addresses of this host in the network below the tunnel. A connected UDP socket asks the routing table, and sends
 //! nothing.
 
+use holdfast_types::{limits, overlay::OverlayPlan};
 use rustix::net::sockopt;
 use sha2::{Digest as _, Sha256};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use types::{limits, overlay::OverlayPlan};
 
 /// A hash of the machine id, which itself is confidential.
 pub(super) fn machine() -> u32 {

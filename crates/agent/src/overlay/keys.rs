@@ -3,12 +3,12 @@
 
 use super::{store, wireguard::wg};
 use crate::process::command::ToolError;
+use holdfast_types::overlay::{OverlayPlan, PublicKey};
 use std::{
     fmt,
     io::ErrorKind,
     path::{Path, PathBuf},
 };
-use types::overlay::{OverlayPlan, PublicKey};
 
 const CURRENT: &str = "key";
 const NEXT: &str = "key.next";

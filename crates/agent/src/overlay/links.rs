@@ -1,8 +1,8 @@
 //! What the probes of one link mean.
 
-use api::Link;
+use holdfast_api::Link;
+use holdfast_types::{limits, overlay::Peer};
 use std::{collections::VecDeque, time::Duration};
-use types::{limits, overlay::Peer};
 
 /// The measurements of the link to one peer.
 #[derive(Debug, Default)]
@@ -123,7 +123,7 @@ impl LinkState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::overlay::Announcement;
+    use holdfast_types::overlay::Announcement;
 
     #[test]
     fn a_link_is_down_after_three_lost_probes_and_says_why() {

@@ -18,8 +18,9 @@ mod tun;
 mod tunnel;
 mod wireguard;
 
-use api::{ClientError, NodeClient, OverlayReport};
-use rt::RealDisk;
+use holdfast_api::{ClientError, NodeClient, OverlayReport};
+use holdfast_rt::RealDisk;
+use holdfast_types::{NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
 use std::{
     collections::BTreeSet,
     io,
@@ -31,7 +32,6 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tunnel::Tunnel;
-use types::{NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
 
 /// The file with the plan.
 const PLAN: &str = "plan.json";
@@ -114,7 +114,7 @@ fn load(directory: &Path) -> Option<OverlayPlan> {
 async fn store(path: PathBuf, bytes: Vec<u8>) -> io::Result<()> {
     let write = move || {
         std::fs::create_dir_all(path.parent().expect("it is in the overlay's directory"))?;
-        rt::replace_file(&RealDisk, &path, &bytes).map_err(|error| error.source)
+        holdfast_rt::replace_file(&RealDisk, &path, &bytes).map_err(|error| error.source)
     };
     tokio::task::spawn_blocking(write).await?
 }

@@ -1,5 +1,6 @@
 //! ICMPv6 echo through the tunnel. The peer's kernel answers, so a link can be measured while its agent restarts.
 
+use holdfast_types::limits;
 use rustix::net::sockopt::{self, Ipv6PathMtuDiscovery};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{
@@ -8,7 +9,6 @@ use std::{
     time::Duration,
 };
 use tokio::{net::UdpSocket, time::Instant};
-use types::limits;
 
 /// The size of a probe that only asks for an answer.
 pub(super) const SMALL: u16 = 64;

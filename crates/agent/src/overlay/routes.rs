@@ -6,13 +6,13 @@
 
 use super::wireguard::ip;
 use crate::process::command::ToolError;
+use holdfast_types::{limits, plan::NodeRole};
 use serde::Deserialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
     net::Ipv6Addr,
 };
-use types::{limits, plan::NodeRole};
 
 /// The routing protocol number that marks these routes; iproute2 has no name for it.
 const PROTOCOL: &str = "104";

@@ -12,7 +12,11 @@ use crate::{
     network::{ipam, veth},
     process::command::ToolError,
 };
-use api::OverlayReport;
+use holdfast_api::OverlayReport;
+use holdfast_types::{
+    NodeId, limits,
+    overlay::{Announcement, OverlayPlan, Peer},
+};
 use ipnet::IpNet;
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -22,10 +26,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
-use types::{
-    NodeId, limits,
-    overlay::{Announcement, OverlayPlan, Peer},
-};
 
 /// Links whose MTU is measured in one round.
 const MTU_LINKS: usize = 4;
@@ -58,7 +58,7 @@ impl Tunnel {
     pub(super) fn new(config: OverlayConfig) -> Self {
         let digest = Sha256::digest(config.node.as_u128().to_be_bytes());
         Self {
-            name: format!("hfw{}", types::hex::encode(&digest[..5])),
+            name: format!("hfw{}", holdfast_types::hex::encode(&digest[..5])),
             config,
             machine: endpoint::machine(),
             keys: None,

@@ -10,6 +10,7 @@ use crate::{
         detached,
     },
 };
+use holdfast_types::limits;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
@@ -20,7 +21,6 @@ use std::{
     time::Duration,
 };
 use tokio::{process::Child, time::Instant};
-use types::limits;
 
 fn find(tool: &'static str, package: &'static str) -> Result<PathBuf, ToolError> {
     preflight::find(tool, package).map_err(|error| ToolError::new("overlay", &error))

@@ -2,6 +2,7 @@
 //!
 //! `runc exec` starts it in a new process group, which is killed as a whole after the timeout.
 
+use holdfast_types::{DurationMs, limits};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
@@ -18,7 +19,6 @@ use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
 };
-use types::{DurationMs, limits};
 
 /// Between checks whether the runtime has started the program.
 const START_CHECK: Duration = Duration::from_millis(5);

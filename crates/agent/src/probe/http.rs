@@ -1,12 +1,12 @@
 //! HTTP probes: one GET request, with advice in the error message.
 
+use holdfast_types::{limits, manifest::StatusCodes};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::timeout,
 };
-use types::{limits, manifest::StatusCodes};
 
 /// The request and the expected status.
 #[derive(Clone, Copy, Debug)]

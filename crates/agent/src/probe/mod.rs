@@ -25,13 +25,13 @@ pub(crate) use ports::Own;
 pub(crate) use prober::Prober;
 
 use crate::runtime::exit_reason::Exit;
-use std::time::Duration;
-use tokio::time::Instant;
-use types::{
+use holdfast_types::{
     limits,
     manifest::{Health, HealthKind},
     plan::{Change, Reason},
 };
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// What follows from the result of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl HealthTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::DurationMs;
+    use holdfast_types::DurationMs;
 
     fn health() -> Health {
         Health {

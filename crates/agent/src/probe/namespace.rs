@@ -3,6 +3,7 @@
 //! A socket stays in the namespace in which it was created. So one thread enters the namespaces and creates the sockets, and
 //! the connections are used on the event loop like any others.
 
+use holdfast_types::limits;
 use rustix::{
     net::{AddressFamily, SocketFlags, SocketType, socket_with},
     thread::{LinkNameSpaceType, move_into_link_name_space},
@@ -18,7 +19,6 @@ use tokio::{
     net::{TcpSocket, TcpStream},
     sync::{mpsc, oneshot},
 };
-use types::limits;
 
 /// The network namespace of a process. It exists as long as this value.
 #[derive(Clone, Debug)]

@@ -14,6 +14,12 @@ use crate::{
     process::command::detail,
     runtime::exit_reason::Exit,
 };
+use holdfast_types::{
+    InstanceId, limits,
+    manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, Scheme},
+    plan::{Change, Defaults, InstanceSpec, RoutedPort},
+    proxy_header,
+};
 use parking_lot::Mutex;
 use std::{io, net::SocketAddr, time::Duration};
 use tokio::{
@@ -21,12 +27,6 @@ use tokio::{
     net::TcpStream,
     sync::Notify,
     time::{Instant, sleep, sleep_until, timeout},
-};
-use types::{
-    InstanceId, limits,
-    manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, Scheme},
-    plan::{Change, Defaults, InstanceSpec, RoutedPort},
-    proxy_header,
 };
 
 /// The prober of one run of an instance.

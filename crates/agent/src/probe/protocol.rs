@@ -1,8 +1,8 @@
 //! Finds out whether a port speaks what a route needs. Any answer in that protocol is enough.
 
+use holdfast_types::{limits, manifest::HttpVersion};
 use std::fmt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use types::{limits, manifest::HttpVersion};
 
 /// What a port speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,6 @@
 //! TLS connections to an app, to check whether it answers. Certificates are not verified: that is up to its clients.
 
+use holdfast_types::{HostPattern, limits};
 use rustls::{
     ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -11,7 +12,6 @@ use std::{
 };
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use types::{HostPattern, limits};
 use x509_parser::extensions::GeneralName;
 
 /// A handshake has failed.

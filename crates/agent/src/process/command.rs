@@ -1,8 +1,8 @@
 //! Runs short programs and keeps their error output.
 
+use holdfast_types::limits;
 use std::{ffi::OsStr, fmt::Display, path::Path, process::Output, process::Stdio, time::Duration};
 use tokio::{io::AsyncWriteExt, process::Command};
-use types::limits;
 
 /// A program, or another step of preparing an instance, failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,6 +5,7 @@
 
 use super::detached;
 use crate::runtime::monitor::Process;
+use holdfast_types::{StopSignal, limits};
 use std::{
     fs::{File, Permissions},
     io,
@@ -17,7 +18,6 @@ use tokio::{
     runtime::{Builder, Runtime},
     signal::unix::{SignalKind, signal},
 };
-use types::{StopSignal, limits};
 
 /// The user and group `nobody` on every Linux.
 const NOBODY: u32 = 65534;

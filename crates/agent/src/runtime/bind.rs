@@ -10,6 +10,7 @@ use super::{
     user::{self, Identity},
 };
 use crate::{config_files, secrets};
+use holdfast_types::{plan::Reason, volume::Mount};
 use rustix::{
     fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, Timespec, Timestamps},
     io::Errno,
@@ -24,7 +25,6 @@ use std::{
     },
     path::{Path, PathBuf},
 };
-use types::{plan::Reason, volume::Mount};
 
 /// The name under which the content of the image is copied, beside the volume's directory.
 const UNFINISHED: &str = "data.new";
@@ -232,7 +232,7 @@ fn copy_attributes(of: &Metadata, to: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::VolumeId;
+    use holdfast_types::VolumeId;
 
     /// An image and an empty volume.
     struct Scene(tempfile::TempDir);
@@ -269,7 +269,7 @@ mod tests {
         }
 
         fn names(&self, path: &str) -> Vec<String> {
-            rt::Disk::list(&rt::RealDisk, &self.at(path)).expect("listed")
+            holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &self.at(path)).expect("listed")
         }
     }
 

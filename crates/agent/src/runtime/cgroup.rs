@@ -6,11 +6,11 @@
 //! so that both always agree. `runc` translates the specification's limits for either.
 
 use crate::host::preflight::PreflightError;
+use holdfast_types::InstanceId;
 use std::{
     io,
     path::{Path, PathBuf},
 };
-use types::InstanceId;
 
 /// The control groups of this agent's instances.
 #[derive(Clone, Debug)]

@@ -30,7 +30,11 @@ use crate::{
     },
     secrets::SecretsFile,
 };
-use rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    DurationMs, InstanceId, StopSignal, VolumeId, limits,
+    plan::{Defaults, InstanceSpec, Reason},
+};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -40,10 +44,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
-};
-use types::{
-    DurationMs, InstanceId, StopSignal, VolumeId, limits,
-    plan::{Defaults, InstanceSpec, Reason},
 };
 
 /// An instance could not be started.

@@ -1,7 +1,7 @@
 //! Why an instance ended, with advice for users.
 
 use super::known_servers;
-use types::{
+use holdfast_types::{
     DurationMs, StopSignal, limits,
     plan::{InstanceSpec, Reason},
 };

@@ -3,7 +3,7 @@
 //! The times were measured on Debian 12 with one idle client (`docs/processes.md`). Programs are identified by their
 //! executable, not by the name of the image.
 
-use types::StopSignal;
+use holdfast_types::StopSignal;
 
 /// How to run programs in the foreground, by the name of their process.
 #[rustfmt::skip]

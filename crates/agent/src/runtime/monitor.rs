@@ -15,6 +15,7 @@ use crate::{
     host::preflight::Tools,
     process::{command::detail, detached},
 };
+use holdfast_types::{InstanceId, StopSignal, limits};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::Deserialize;
 use std::{
@@ -27,7 +28,6 @@ use tokio::{
     io::{AsyncReadExt, unix::AsyncFd},
     net::unix::pipe,
 };
-use types::{InstanceId, StopSignal, limits};
 
 /// The runtime did not create the instance.
 #[derive(Debug, thiserror::Error)]

@@ -13,6 +13,7 @@ use super::{
     user,
 };
 use crate::{config_files, image::UnpackedImage, probe::exec, process::command, secrets::SecretsFile};
+use holdfast_types::{DurationMs, InstanceId, plan::InstanceSpec};
 use std::{
     error::Error,
     fs, io,
@@ -22,7 +23,6 @@ use std::{
     sync::Arc,
 };
 use tokio_util::sync::CancellationToken;
-use types::{DurationMs, InstanceId, plan::InstanceSpec};
 
 /// The name of their control group and of the directory with their runtime state.
 const NAME: &str = "one-offs";
@@ -114,7 +114,8 @@ impl Containers {
         let (program, env) =
             (spec::command(&spec, &image.config)?, spec::environment(id, &spec, &image.config));
         let cwd = Path::new(spec::working_dir(&image.config));
-        let bind = |mount: &types::volume::Mount| Bind { source: data.clone(), mount: mount.clone() };
+        let bind =
+            |mount: &holdfast_types::volume::Mount| Bind { source: data.clone(), mount: mount.clone() };
         let volumes: Vec<Bind> = spec.volumes.iter().map(bind).collect();
         program_check::check(&own.root, &program[0], cwd, env.get("PATH").map_or("", String::as_str))?;
         let input = SpecInput {

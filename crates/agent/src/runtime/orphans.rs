@@ -5,12 +5,12 @@
 //! process 1 is stopped for a moment when it exits (`PTRACE_O_TRACEEXIT` of `ptrace(2)`), but only shortly after its start.
 //! If tracing is not permitted, this information is missing. If the agent ends, the kernel detaches the process.
 
+use holdfast_types::limits;
 use std::{
     io,
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
-use types::limits;
 
 /// The names of these processes, set when the first one has ended. Not set if there were none.
 pub(crate) type Survivors = Arc<OnceLock<Vec<String>>>;

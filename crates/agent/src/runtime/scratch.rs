@@ -1,11 +1,11 @@
 //! Finds data in the scratch layer of an instance, which a restart deletes. Files in volumes are not in that layer.
 
+use holdfast_types::{ByteSize, limits, plan::LOST_AT_RESTART};
 use std::{
     collections::VecDeque,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
-use types::{ByteSize, limits, plan::LOST_AT_RESTART};
 
 /// Directories with temporary files.
 const TEMPORARY: [&str; 7] = ["tmp", "run", "dev", "var/tmp", "var/run", "var/cache", "var/log"];

@@ -6,14 +6,14 @@
 
 use super::{bind::Bind, cgroup::Abilities, seccomp, user::Identity};
 use crate::{config_files, image::ImageConfig, secrets};
+use holdfast_types::{
+    ByteSize, InstanceId, limits,
+    plan::{Defaults, InstanceSpec},
+};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-};
-use types::{
-    ByteSize, InstanceId, limits,
-    plan::{Defaults, InstanceSpec},
 };
 
 /// The path of the init program in an instance. `/dev` is a tmpfs, so the image is not changed.
@@ -273,7 +273,7 @@ fn resources(input: &SpecInput<'_>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::MilliCpu;
+    use holdfast_types::MilliCpu;
 
     fn sample() -> InstanceSpec {
         InstanceSpec {

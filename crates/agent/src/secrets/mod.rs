@@ -16,14 +16,14 @@ pub(crate) use file::{FILES, SecretsFile};
 use sealed_copies::SealedStore;
 
 use crate::{config::AgentPaths, control_link::ControlLink, runtime::container::StartError};
-use rt::{Disk, DiskError, OsRandom};
-use std::{collections::BTreeSet, path::Path, sync::Arc};
-use types::{
+use holdfast_rt::{Disk, DiskError, OsRandom};
+use holdfast_types::{
     EnvId, InstanceId, NodeId, limits,
     plan::{InstanceSpec, NodePlan, Reason},
     registry::{Credential, login_name},
     secret_file,
 };
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 /// Identifies the secrets of an instance: one version of those of its environment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

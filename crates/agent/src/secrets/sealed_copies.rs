@@ -6,13 +6,13 @@
 //! version can have another content. Ids of instances are unique.
 
 use super::SecretsId;
-use rt::{Disk, DiskError, Random, SealingKey, replace_file};
+use holdfast_rt::{Disk, DiskError, Random, SealingKey, replace_file};
+use holdfast_types::NodeId;
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::NodeId;
 
 /// The file with the key.
 const KEY: &str = "key";
@@ -137,8 +137,8 @@ impl SealedStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rt::{SimDisk, SimRandom};
-    use types::{EnvId, InstanceId};
+    use holdfast_rt::{SimDisk, SimRandom};
+    use holdfast_types::{EnvId, InstanceId};
 
     fn open(disk: &Arc<SimDisk>, node: u128) -> SealedStore {
         let dir = PathBuf::from("/sealed");

@@ -5,13 +5,13 @@ use super::{
     plan_store::{OpenError, PlanStore, Refusal},
 };
 use crate::fixtures;
-use rt::{Fault, Random, SimDisk, SimRandom, Slot};
-use std::{collections::BTreeMap, path::Path, sync::Arc};
-use types::{
+use holdfast_rt::{Fault, Random, SimDisk, SimRandom, Slot};
+use holdfast_types::{
     EventId, Generation, InstanceId, Timestamp,
     history::{Adoption, Misfit},
     plan::{Change, NodePlan},
 };
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 const DIR: &str = "/data";
 const ID: InstanceId = InstanceId::from_u128(1);
@@ -87,7 +87,7 @@ fn an_agent_that_knows_no_volumes_refuses_a_stored_plan_that_has_some() {
         let stored = slot.load().expect("it is read").expect("a plan").bytes;
         serde_json::from_slice::<serde_json::Value>(&stored).expect("JSON")["version"].as_u64()
     };
-    let volumes = [(types::VolumeId::from_u128(1), crate::live::volumes::empty())].into();
+    let volumes = [(holdfast_types::VolumeId::from_u128(1), crate::live::volumes::empty())].into();
     assert_eq!(version(NodePlan { volumes, ..fixtures::plan(5, &[1]) }), Some(2));
     assert_eq!(version(fixtures::plan(6, &[1])), Some(1));
 }

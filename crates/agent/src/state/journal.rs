@@ -16,8 +16,12 @@
 //! last one. So the numbers continue above the current time in milliseconds since 1970, which no instance has reached. This
 //! number is stored as the minimum for all later ones.
 
+use holdfast_rt::{Disk, Slot, SlotError};
+use holdfast_types::{
+    Generation, InstanceId, Timestamp, limits,
+    plan::{Change, NodePlan, Reason, Transition},
+};
 use parking_lot::Mutex;
-use rt::{Disk, Slot, SlotError};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,10 +29,6 @@ use std::{
     sync::Arc,
 };
 use tokio::sync::Notify;
-use types::{
-    Generation, InstanceId, Timestamp, limits,
-    plan::{Change, NodePlan, Reason, Transition},
-};
 
 /// The version of the stored form.
 const VERSION: u32 = 1;
@@ -327,7 +327,7 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rt::SimDisk;
+    use holdfast_rt::SimDisk;
 
     const ID: InstanceId = InstanceId::from_u128(5);
 

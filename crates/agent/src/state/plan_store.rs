@@ -4,17 +4,17 @@
 //! - `generation_never_falls`: a plan older than the stored one is refused. If the newest stored plan is damaged, the
 //!   previous one is used until the server sends a newer one.
 //! - A plan of another node is refused, and one of another log unless that log has adopted the stored plan: see
-//!   [`types::history`].
+//!   [`holdfast_types::history`].
 
-use rt::{Disk, Slot, SlotError};
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, net::Ipv6Addr, path::Path, sync::Arc};
-use types::{
+use holdfast_rt::{Disk, Slot, SlotError};
+use holdfast_types::{
     Generation, InstanceId, NodeId,
     history::{Held, Misfit, follows},
     limits,
     plan::{InstanceSpec, NodePlan},
 };
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, net::Ipv6Addr, path::Path, sync::Arc};
 
 /// The version of the stored form.
 const VERSION: u32 = 2;

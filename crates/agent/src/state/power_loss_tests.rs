@@ -6,13 +6,13 @@ use super::{
     plan_store::{PlanStore, Refusal},
 };
 use crate::fixtures;
-use rt::{Disk, Fault, Random, SimDisk, SimRandom};
-use std::{collections::BTreeMap, path::Path, sync::Arc};
-use types::{
+use holdfast_rt::{Disk, Fault, Random, SimDisk, SimRandom};
+use holdfast_types::{
     Generation, InstanceId, Timestamp,
     history::Misfit,
     plan::{Change, Reason, Transition},
 };
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 const DIR: &str = "/data";
 const ROUNDS: u64 = 400;
@@ -79,7 +79,7 @@ fn fm_a2_agent_plan_survives_power_loss_on_faulty_disk() {
 }
 
 /// A plan whose content depends on its generation.
-fn sample(generation: u64) -> types::plan::NodePlan {
+fn sample(generation: u64) -> holdfast_types::plan::NodePlan {
     let numbers: Vec<u128> = (0..u128::from(generation % 5)).collect();
     fixtures::plan(generation, &numbers)
 }

@@ -20,17 +20,17 @@ use crate::runtime::{
     container::StartError,
 };
 use futures_util::{FutureExt, future::select_all};
-use rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    DurationMs, InstanceId, limits,
+    plan::{InstanceSpec, Reason},
+    volume::{Condition, Handover},
+};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{sync::watch, time::timeout};
-use types::{
-    DurationMs, InstanceId, limits,
-    plan::{InstanceSpec, Reason},
-    volume::{Condition, Handover},
-};
 
 /// The volumes of an instance. Dropping it releases them.
 pub(crate) struct Attachment {

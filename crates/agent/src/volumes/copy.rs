@@ -1,15 +1,16 @@
-//! Copies files into and out of volumes for a client: see [`api::copy`].
+//! Copies files into and out of volumes for a client: see [`holdfast_api::copy`].
 //!
 //! A copy out reads a temporary snapshot, so it is of one moment, and works beside an instance and on a fenced volume. A copy
 //! in has the volume to itself.
 
 use super::{Volume, Volumes};
 use crate::archive::{self, Owners};
-use api::{
+use futures_util::StreamExt;
+use holdfast_api::{
     NodeClient,
     copy::{self, CopyAsk, Direction, Frame},
 };
-use futures_util::StreamExt;
+use holdfast_types::{VolumeId, limits};
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use std::{
@@ -20,7 +21,6 @@ use std::{
     sync::Arc,
 };
 use tokio::sync::mpsc;
-use types::{VolumeId, limits};
 
 /// The volumes that are being copied.
 #[derive(Default)]
@@ -90,7 +90,7 @@ fn copy_out(Running { volume, .. }: &Running, path: &str, to: &mut dyn Write) ->
     let pool = &volume.context.pool;
     let dir = pool.mount_copy(volume.id).map_err(io::Error::other);
     let packed = dir.and_then(|dir| archive::pack(&open_top(&dir)?, path.as_ref(), to));
-    if let Err(error) = pool.delete(pool::Image::Copy(volume.id)) {
+    if let Err(error) = pool.delete(holdfast_pool::Image::Copy(volume.id)) {
         tracing::warn!(volume = %volume.id, %error, "the snapshot of a copy stays until the next copy or start");
     }
     packed

@@ -1,7 +1,7 @@
 //! How fast a volume fills, from samples of its usage.
 
+use holdfast_types::{ByteSize, Timestamp, limits};
 use serde::{Deserialize, Serialize};
-use types::{ByteSize, Timestamp, limits};
 
 const DAY_MS: u128 = 24 * 3600 * 1000;
 

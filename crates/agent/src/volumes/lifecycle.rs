@@ -17,7 +17,7 @@ use super::{
     error_text,
     record::{RecordError, RecordStore},
 };
-use types::{
+use holdfast_types::{
     ByteSize, Timestamp, VolumeId,
     volume::{Condition, DesiredVolume, Origin, VolumePlan},
 };
@@ -28,39 +28,49 @@ pub(super) const MISSING: &str = "it is missing from the pool of its node";
 /// What the life of a volume needs of the pool. Each change is atomic, and durable when it returns.
 pub(super) trait Storage {
     /// The size of a volume; `None` if it does not exist.
-    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, pool::Error>;
-    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), pool::Error>;
-    fn create_from_snapshot(&self, id: VolumeId, source: VolumeId, number: u32) -> Result<(), pool::Error>;
-    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), pool::Error>;
-    fn unmount(&self, id: VolumeId) -> Result<(), pool::Error>;
-    fn delete(&self, id: VolumeId) -> Result<(), pool::Error>;
+    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, holdfast_pool::Error>;
+    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error>;
+    fn create_from_snapshot(
+        &self,
+        id: VolumeId,
+        source: VolumeId,
+        number: u32,
+    ) -> Result<(), holdfast_pool::Error>;
+    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error>;
+    fn unmount(&self, id: VolumeId) -> Result<(), holdfast_pool::Error>;
+    fn delete(&self, id: VolumeId) -> Result<(), holdfast_pool::Error>;
 }
 
-impl Storage for pool::Pool {
-    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, pool::Error> {
+impl Storage for holdfast_pool::Pool {
+    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, holdfast_pool::Error> {
         match self.usage(id) {
-            Err(pool::Error::NotFound(_)) if !self.volumes()?.contains(&id) => Ok(None),
+            Err(holdfast_pool::Error::NotFound(_)) if !self.volumes()?.contains(&id) => Ok(None),
             usage => Ok(Some(usage?.size)),
         }
     }
 
-    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), pool::Error> {
+    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error> {
         Self::create(self, id, size)
     }
 
-    fn create_from_snapshot(&self, id: VolumeId, source: VolumeId, number: u32) -> Result<(), pool::Error> {
+    fn create_from_snapshot(
+        &self,
+        id: VolumeId,
+        source: VolumeId,
+        number: u32,
+    ) -> Result<(), holdfast_pool::Error> {
         Self::create_from_snapshot(self, id, source, number)
     }
 
-    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), pool::Error> {
+    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error> {
         Self::grow(self, id, size)
     }
 
-    fn unmount(&self, id: VolumeId) -> Result<(), pool::Error> {
+    fn unmount(&self, id: VolumeId) -> Result<(), holdfast_pool::Error> {
         Self::unmount(self, id)
     }
 
-    fn delete(&self, id: VolumeId) -> Result<(), pool::Error> {
+    fn delete(&self, id: VolumeId) -> Result<(), holdfast_pool::Error> {
         Self::delete(self, id)
     }
 }
@@ -71,7 +81,7 @@ pub(super) enum StepError {
     #[error(transparent)]
     Record(#[from] RecordError),
     #[error(transparent)]
-    Pool(#[from] pool::Error),
+    Pool(#[from] holdfast_pool::Error),
     #[error("{0}")]
     Restore(String),
 }
@@ -150,7 +160,7 @@ impl Lifecycle<'_> {
         // It exists if the agent ended before it could store that.
         match self.storage.size(self.id) {
             Ok(None) => {}
-            Ok(Some(_)) | Err(pool::Error::Damaged(_)) => return self.inspect(),
+            Ok(Some(_)) | Err(holdfast_pool::Error::Damaged(_)) => return self.inspect(),
             Err(error) => return Err(error.into()),
         }
         match &self.plan.origin {
@@ -170,8 +180,8 @@ impl Lifecycle<'_> {
         match self.storage.size(self.id) {
             Ok(None) => self.damaged(MISSING)?,
             // It may be written while it is read here. Mounts and the kernel find damage.
-            Ok(Some(_)) | Err(pool::Error::Damaged(_)) if self.condition() == Condition::Ready => {}
-            Err(pool::Error::Damaged(why)) => self.damaged(&why)?,
+            Ok(Some(_)) | Err(holdfast_pool::Error::Damaged(_)) if self.condition() == Condition::Ready => {}
+            Err(holdfast_pool::Error::Damaged(why)) => self.damaged(&why)?,
             Err(error) => return Err(error.into()),
             Ok(Some(size)) => self.record.update(|record| {
                 (record.report.condition, record.report.size) = (Condition::Ready, size);
@@ -193,19 +203,19 @@ impl Lifecycle<'_> {
             return Ok(());
         }
         let grown = match self.storage.grow(id, size) {
-            Err(pool::Error::NeedsUnmount) if load == Load::Idle => {
+            Err(holdfast_pool::Error::NeedsUnmount) if load == Load::Idle => {
                 self.storage.unmount(id).and_then(|()| self.storage.grow(id, size))
             }
             grown => grown,
         };
         match grown {
-            Ok(()) | Err(pool::Error::Shrink { .. }) => {
+            Ok(()) | Err(holdfast_pool::Error::Shrink { .. }) => {
                 self.record.update(|record| (record.report.size, record.report.grow_error) = (size, None))?;
             }
-            Err(pool::Error::NeedsUnmount) => {
+            Err(holdfast_pool::Error::NeedsUnmount) => {
                 self.record.update(|record| record.report.grow_error = Some(waits))?
             }
-            Err(pool::Error::Damaged(why)) if load == Load::Idle => self.damaged(&why)?,
+            Err(holdfast_pool::Error::Damaged(why)) if load == Load::Idle => self.damaged(&why)?,
             Err(error) => {
                 self.record.update(|record| record.report.grow_error = Some(error_text(&error)))?;
                 return Err(error.into());

@@ -20,16 +20,16 @@ pub(crate) use record::{Record, RecordError, Writer};
 pub(crate) use volume::{Context, Volume};
 
 use crate::runtime::container::StartError;
-use parking_lot::Mutex;
-use record::RecordStore;
-use rt::{Clock, SystemClock};
-use std::{collections::BTreeMap, fmt::Display, sync::Arc};
-use tokio::{sync::Notify, task::JoinSet, time::timeout};
-use types::{
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
     ByteSize, InstanceId, VolumeId, limits,
     plan::{InstanceSpec, NodePlan, Reason},
     volume::{Condition, NodeVolumes, Usage, VolumePlan, VolumeReport},
 };
+use parking_lot::Mutex;
+use record::RecordStore;
+use std::{collections::BTreeMap, fmt::Display, sync::Arc};
+use tokio::{sync::Notify, task::JoinSet, time::timeout};
 
 /// All volumes of an agent.
 pub(crate) struct Volumes {
@@ -248,7 +248,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         }
         Condition::Damaged(_) => {}
         Condition::Ready => match pool.errors(volume.id) {
-            Ok(Some(pool::Fault::FileSystem(why))) => volume.note_damage(why),
+            Ok(Some(holdfast_pool::Fault::FileSystem(why))) => volume.note_damage(why),
             Ok(fault) => {
                 let fault = fault.map(|fault| fault.to_string());
                 volume.state.send_if_modified(|state| {
@@ -258,7 +258,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
             Err(error) => tracing::debug!(volume = %volume.id, %error, "its errors cannot be read"),
         },
     }
-    let pool::Usage { used, free, .. } = pool.usage(volume.id).ok()?;
+    let holdfast_pool::Usage { used, free, .. } = pool.usage(volume.id).ok()?;
     if record.samples.is_due(now)
         && let Err(error) = volume.update_blocking(|record| record.samples.add(now, used))
     {

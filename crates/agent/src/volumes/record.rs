@@ -5,11 +5,11 @@
 //! - Sequence numbers are at least the time in milliseconds, so that servers also accept those after a lost record.
 
 use super::{growth::Samples, jobs};
+use holdfast_rt::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
+use holdfast_types::{InstanceId, VolumeId, plan::InstanceSpec, volume::VolumeReport};
 use parking_lot::Mutex;
-use rt::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
 use serde::{Deserialize, Serialize};
 use std::{path::Path, sync::Arc};
-use types::{InstanceId, VolumeId, plan::InstanceSpec, volume::VolumeReport};
 
 /// The version of the stored form.
 const VERSION: u32 = 1;

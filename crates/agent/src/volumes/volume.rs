@@ -12,23 +12,23 @@ use crate::{
     runtime::container::{Containers, StartError},
     secrets::Secrets,
 };
+use holdfast_rt::{Clock, Disk, SystemClock};
+use holdfast_types::{
+    InstanceId, NodeId, VolumeId,
+    plan::{Desired, NodePlan, Reason},
+    volume::{Condition, DesiredVolume, Origin, VolumePlan},
+};
 use parking_lot::Mutex;
-use rt::{Clock, Disk, SystemClock};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
     time::Instant,
 };
 use tokio::sync::{Notify, watch};
-use types::{
-    InstanceId, NodeId, VolumeId,
-    plan::{Desired, NodePlan, Reason},
-    volume::{Condition, DesiredVolume, Origin, VolumePlan},
-};
 
 /// What all volumes of an agent use.
 pub(crate) struct Context {
-    pub(crate) pool: pool::Pool,
+    pub(crate) pool: holdfast_pool::Pool,
     pub(crate) node: NodeId,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) paths: AgentPaths,
@@ -248,7 +248,7 @@ impl Volume {
     }
 
     /// Unmounts it if no instance needs it. One that is between two runs does: mounting takes time. Blocks.
-    pub(super) fn unmount_if_unused(&self) -> Result<(), pool::Error> {
+    pub(super) fn unmount_if_unused(&self) -> Result<(), holdfast_pool::Error> {
         let _turn = self.operation.lock();
         let plan = self.context.plans.borrow().clone();
         let mut instances = plan.iter().flat_map(|plan| plan.instances.values());
@@ -304,7 +304,7 @@ impl Volume {
             return Err(obstacle);
         }
         let Err(error) = self.context.pool.mount(self.id) else { return Ok(()) };
-        if let pool::Error::Damaged(why) = &error {
+        if let holdfast_pool::Error::Damaged(why) = &error {
             self.note_damage(why.clone());
         }
         let other = || self.error(Reason::VolumeUnavailable, &format!("cannot be mounted: {error}"));

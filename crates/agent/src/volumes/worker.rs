@@ -5,17 +5,17 @@ use super::{
     lifecycle::{Load, Next, StepError},
     volume::Volume,
 };
-use rt::Backoff;
+use holdfast_rt::Backoff;
+use holdfast_types::{
+    limits,
+    volume::{Condition, DesiredVolume, Origin},
+};
 use std::sync::Arc;
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
-use types::{
-    limits,
-    volume::{Condition, DesiredVolume, Origin},
-};
 
 /// The running jobs of a volume. Dropping it cancels them.
 struct Jobs {

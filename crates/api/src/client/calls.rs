@@ -7,9 +7,9 @@ use crate::{
     operation::{List, One, Operation, PathParams},
     routes,
 };
+use holdfast_types::RequestId;
 use reqwest::{Method, RequestBuilder};
 use serde::{Serialize, de::DeserializeOwned};
-use types::RequestId;
 
 impl Client {
     /// Reads one thing.

@@ -13,6 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits, with_dates};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -26,7 +27,6 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::net::TcpStream;
-use types::{DurationMs, EventId, RequestId, Timestamp, limits, with_dates};
 
 /// Smaller clock differences are ignored: an answer has the time in whole seconds, and takes a while.
 const CLOCKS_DIFFER: DurationMs = DurationMs::from_secs(30);

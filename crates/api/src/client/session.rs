@@ -1,8 +1,8 @@
 //! Sessions: logging in with a name and a password.
 
 use crate::{Client, ClientError, LoginAnswer, LoginRequest, OwnTokenRequest, Receipt, client::Wire, routes};
+use holdfast_types::RequestId;
 use reqwest::{Method, RequestBuilder, header};
-use types::RequestId;
 
 /// A session that was opened with a name and a password. Only the server that opened it knows it.
 #[derive(Clone, Debug)]

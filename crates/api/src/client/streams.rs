@@ -3,9 +3,9 @@
 use crate::{ClientError, SseMessage, SseParser, client::Wire};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use holdfast_types::limits;
 use reqwest::Response;
 use serde::de::DeserializeOwned;
-use types::limits;
 
 impl Wire {
     /// The messages of an event stream. Its end is an error like any other loss: it does not mean that nothing more

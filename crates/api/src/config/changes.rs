@@ -1,8 +1,8 @@
 //! Configuration changes: drafted, reviewed, published.
 
 use crate::{ByWhom, EditBody, PutBody, ValueRow};
+use holdfast_types::{ChangeId, ConfigKey, EventId, NamespacePath, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{ChangeId, ConfigKey, EventId, NamespacePath, Timestamp};
 use utoipa::ToSchema;
 
 /// Create a draft change.

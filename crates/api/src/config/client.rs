@@ -5,8 +5,8 @@ use crate::{
     WatchQuery, operation::PathParams, routes,
 };
 use futures_util::{Stream, StreamExt};
+use holdfast_types::{ChangeId, EventId, Name};
 use reqwest::{Method, Response, header::ETAG};
-use types::{ChangeId, EventId, Name};
 
 /// The event that an answer reflects.
 fn event_of(response: &Response) -> Option<EventId> {

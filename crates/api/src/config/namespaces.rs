@@ -1,8 +1,8 @@
 //! Configuration namespaces and their settings.
 
 use crate::TokenRole;
+use holdfast_types::{ByteSize, EventId, Name, NamespaceId, NamespacePath};
 use serde::{Deserialize, Serialize};
-use types::{ByteSize, EventId, Name, NamespaceId, NamespacePath};
 use utoipa::ToSchema;
 
 /// The reviewers or writers of a namespace: users with one of the roles, and the named users.

@@ -1,8 +1,8 @@
 //! Releases of a namespace: comparison and rollback.
 
 use crate::{ByWhom, ValueRow};
+use holdfast_types::{ChangeId, ConfigKey, EventId, Stages, Timestamp};
 use serde::{Deserialize, Serialize};
-use types::{ChangeId, ConfigKey, EventId, Stages, Timestamp};
 use utoipa::ToSchema;
 
 /// A release of a namespace: a consistent set of values.

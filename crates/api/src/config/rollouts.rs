@@ -4,9 +4,9 @@
 //! lasts for its bake time, or until it is promoted. After the last stage all clients have the release.
 
 use crate::{ByWhom, ConditionBody, EditBody};
+use holdfast_types::{ClientId, ConfigKey, DurationMs, EventId, NamespacePath, Stages, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use types::{ClientId, ConfigKey, DurationMs, EventId, NamespacePath, Stages, Timestamp};
 use utoipa::ToSchema;
 
 /// Set the default rollout stages of a namespace.

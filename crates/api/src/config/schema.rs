@@ -1,7 +1,7 @@
 //! Schemas of namespaces.
 
+use holdfast_types::NamespacePath;
 use serde::{Deserialize, Serialize};
-use types::NamespacePath;
 use utoipa::ToSchema;
 
 /// Set or remove the JSON Schema (2020-12) of a namespace.

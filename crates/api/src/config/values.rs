@@ -1,7 +1,7 @@
 //! Values: reads, writes and their history.
 
+use holdfast_types::{ClientId, ConfigKey, EventId, Name, NamespacePath, Timestamp, ValueKind};
 use serde::{Deserialize, Serialize};
-use types::{ClientId, ConfigKey, EventId, Name, NamespacePath, Timestamp, ValueKind};
 use utoipa::ToSchema;
 
 /// A value to write.

@@ -1,8 +1,8 @@
 //! Changes of a namespace after an event.
 
 use crate::ValueRow;
+use holdfast_types::{ClientId, ConfigKey, DurationMs, Epoch, EventId};
 use serde::{Deserialize, Serialize};
-use types::{ClientId, ConfigKey, DurationMs, Epoch, EventId};
 use utoipa::ToSchema;
 
 /// The position that a watch resumes from.

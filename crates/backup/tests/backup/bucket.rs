@@ -4,15 +4,15 @@ use crate::world::*;
 use holdfast_backup::{
     AmazonS3Builder, Archiver, Key, ObjectError, Reuse, Store, To, backup, list, prune, restore, verify,
 };
+use holdfast_rt::SystemClock;
+use holdfast_types::DurationMs;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
 };
-use rt::SystemClock;
 use s3s::{auth::SimpleAuth, service::S3ServiceBuilder};
 use std::{fs, net::SocketAddr, num::NonZeroUsize, path::Path};
 use tokio::{net::TcpListener, task::JoinHandle};
-use types::DurationMs;
 
 const BUCKET: &str = "backups";
 

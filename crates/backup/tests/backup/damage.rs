@@ -7,11 +7,12 @@ use holdfast_backup::{
     Archiver, BackupError, Key, ObjectError, RestoreError, Reuse, Store, To, VerifyError, backup, list,
     verify,
 };
+use holdfast_rt::SystemClock;
+use holdfast_types::EventId;
 use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, local::LocalFileSystem, path::Path,
 };
-use rt::SystemClock;
 use std::{
     fmt, fs,
     process::Command,
@@ -20,7 +21,6 @@ use std::{
         atomic::{AtomicI64, Ordering},
     },
 };
-use types::EventId;
 
 /// A log of a full part and a rest, backed up, with a snapshot, and a little archived since.
 async fn backed_up() -> World {
@@ -288,7 +288,7 @@ async fn fm_b_a_full_disk_stops_a_restore_and_leaves_no_log() {
     let world = backed_up().await;
     let small = Small::mount(world.dir("small"));
     let error = world.restore_into(&small.0, To::Last).await.expect_err("8 MiB do not fit");
-    let RestoreError::New(log::wal::NewLogError::Disk(disk)) = &error else { panic!("{error}") };
+    let RestoreError::New(holdfast_log::wal::NewLogError::Disk(disk)) = &error else { panic!("{error}") };
     assert!(disk.is_no_space(), "{error}");
     assert_no_log(&small.0);
     // What was written is gone, so that less can be restored into the same place.

@@ -5,14 +5,14 @@ use holdfast_backup::{
     Archiver, BackupError, Directory, Fingerprinter, Live, RestoreError, Reuse, Source, To, backup, drill,
     list, prune, restore, verify,
 };
-use log::{
+use holdfast_log::{
     Batch, Kind, Log,
     cluster::{self, Alone, ClusterLog, Failover},
     wal::{EntriesError, MemberLog, NewLogError, RawEntry, Wal, epoch_payload},
 };
-use rt::{SystemClock, ThreadSpawner};
+use holdfast_rt::{SystemClock, ThreadSpawner};
+use holdfast_types::{DurationMs, EventId, Index, NodeId, Term, Timestamp, limits};
 use std::{fs, num::NonZeroUsize, path::Path, sync::Arc};
-use types::{DurationMs, EventId, Index, NodeId, Term, Timestamp, limits};
 
 #[tokio::test]
 async fn a_restored_log_has_every_event_the_chain_and_another_name() {
@@ -58,7 +58,7 @@ async fn a_restored_log_has_every_event_the_chain_and_another_name() {
     assert!(last.event > head.event);
     let old_snapshot = format!("snapshots/{:020}.snap", 150);
     fs::copy(world.log.join(&old_snapshot), world.dir("new").join(&old_snapshot)).expect("copies");
-    let report = log::wal::verify(&rt::RealDisk, &world.dir("new")).expect("reads");
+    let report = holdfast_log::wal::verify(&holdfast_rt::RealDisk, &world.dir("new")).expect("reads");
     assert!(report.problems[0].what.contains("belongs to another log"), "{:?}", report.problems);
 }
 
@@ -306,7 +306,7 @@ fn member_entries(wal: &mut Wal, rounds: u64) {
 const FOUNDER: &[u8] = b"a founder";
 
 fn member(dir: &Path) -> MemberLog {
-    let fatal = Box::new(|error: &rt::DiskError| panic!("{error}"));
+    let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
     MemberLog::open(disk(), dir, options(), FOUNDER.into(), 1, &ThreadSpawner, fatal).expect("opens").0
 }
 
@@ -316,7 +316,7 @@ async fn the_log_of_a_cluster_goes_on_after_a_restore_without_its_old_members() 
     let world = World::new();
     let open = |dir: &Path, failover: Failover| {
         let options = cluster::Options { failover, wal: options(), ..cluster::Options::default() };
-        let fatal = Box::new(|error: &rt::DiskError| panic!("{error}"));
+        let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
         ClusterLog::open(disk(), dir, options, &ThreadSpawner, Arc::new(Alone), fatal).expect("opens").0
     };
     let write = async |log: &ClusterLog, count: u64| {

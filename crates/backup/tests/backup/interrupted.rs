@@ -2,7 +2,8 @@
 
 use crate::world::*;
 use holdfast_backup::{Reuse, Store, To, backup, list, prune, restore, verify};
-use rt::SystemClock;
+use holdfast_rt::SystemClock;
+use holdfast_types::DurationMs;
 use std::{
     env, fs,
     num::NonZeroUsize,
@@ -11,7 +12,6 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use types::DurationMs;
 
 const WHAT: &str = "HOLDFAST_TEST_BACKUP_CHILD";
 const DIR: &str = "HOLDFAST_TEST_BACKUP_DIR";

@@ -2,20 +2,20 @@
 
 use crate::world::*;
 use holdfast_backup::{Archiver, Live, Reuse, Source, To, backup, verify};
-use log::{
+use holdfast_log::{
     Batch, Log,
     cluster::{Alone, ClusterLog, Options},
 };
-use rt::{SystemClock, ThreadSpawner};
+use holdfast_rt::{SystemClock, ThreadSpawner};
+use holdfast_types::{DurationMs, EventId};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
-use types::{DurationMs, EventId};
 
 /// The log as a server has it open.
 async fn open(world: &World) -> Arc<ClusterLog> {
-    let fatal = Box::new(|error: &rt::DiskError| panic!("{error}"));
+    let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
     let options = Options { wal: options(), ..Options::default() };
     let opened = ClusterLog::open(disk(), &world.log, options, &ThreadSpawner, Arc::new(Alone), fatal);
     let log = opened.expect("opens").0;

@@ -5,9 +5,10 @@ use holdfast_backup::{
     Archiver, BackupError, Key, ObjectError, RepairError, Reuse, Store, To, Whose, backup, list, parting,
     prune, repair, restore, survey, verify,
 };
-use log::wal::Wal;
+use holdfast_log::wal::Wal;
+use holdfast_rt::SystemClock;
+use holdfast_types::{DurationMs, NodeId};
 use object_store::local::LocalFileSystem;
-use rt::SystemClock;
 use std::{
     collections::BTreeMap,
     fs,
@@ -16,7 +17,6 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
-use types::{DurationMs, NodeId};
 
 const OTHER: &str = "another cluster";
 

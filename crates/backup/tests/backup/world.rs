@@ -4,18 +4,18 @@ use bytes::Bytes;
 use holdfast_backup::{
     Directory, Done, Key, NewIdentity, Restored, Reuse, Source, Store, To, backup, restore,
 };
-use log::{
+use holdfast_log::{
     Head, Record,
     wal::{Options, RawEntry, Wal},
 };
-use rt::{Disk, RealDisk, SystemClock};
+use holdfast_rt::{Disk, RealDisk, SystemClock};
+use holdfast_types::{EventId, NodeId, Timestamp};
 use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
 };
 use tempfile::TempDir;
-use types::{EventId, NodeId, Timestamp};
 
 pub const CLUSTER: &str = "the old cluster";
 

@@ -8,8 +8,8 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::routes;
 use axum::response::Response;
+use holdfast_api::routes;
 use maud::html;
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("delete-app", "Delete an app", &routes::APP_DELETE)

@@ -5,10 +5,12 @@ use crate::{
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
 };
-use api::{AuditJournal, AuditPage, AuditRow, AuditType, Code, Outcome, Problem, routes, shell::quoted};
 use axum::response::Response;
+use holdfast_api::{
+    AuditJournal, AuditPage, AuditRow, AuditType, Code, Outcome, Problem, routes, shell::quoted,
+};
+use holdfast_types::{DurationMs, Timestamp, limits};
 use maud::{Markup, html};
-use types::{DurationMs, Timestamp, limits};
 
 /// Rows on a page: each can have a whole request body.
 const ROWS: usize = 30;
@@ -223,11 +225,11 @@ mod tests {
 
     #[test]
     fn rows_are_complete_and_escaped_and_unreadable_journals_have_their_age() {
-        let (one, two) = (types::NodeId::from_u128(1), types::NodeId::from_u128(2));
+        let (one, two) = (holdfast_types::NodeId::from_u128(1), holdfast_types::NodeId::from_u128(2));
         let page: AuditPage = serde_json::from_value(json!({ "cursor": "9", "more": true, "rows": [
             { "at": 1000, "type": "refused", "actor": "tok_<i>", "source": "10.0.0.1", "node": two, "seq": 4, "epoch": 1,
               "last_event": 9, "act": "cluster.promote <two>", "code": "stale_confirmation", "outcome": "not_executed",
-              "request": { "id": types::RequestId::from_u128(5), "method": "POST", "path": "/v1/<x>",
+              "request": { "id": holdfast_types::RequestId::from_u128(5), "method": "POST", "path": "/v1/<x>",
                            "body": { "password": "[redacted]", "<k>": 1 }, "cut": "100 bytes" },
               "confirmation": { "kind": "person", "acknowledged": ["one_authority"] }, "reason": "<b>moved" },
             { "at": 2000, "type": "more", "actor": "several", "node": one, "seq": 1, "epoch": 1, "last_event": 9,
@@ -236,7 +238,7 @@ mod tests {
               "outcome": "executed", "reason": "" }],
             "journals": [{ "node": one, "name": "one", "as_of": 61000, "last_line": 1 },
                          { "node": two, "name": "two", "unread": "no answer <u>", "as_of": 1000, "last_line": 4 },
-                         { "node": types::NodeId::from_u128(3), "name": "three", "unread": "gone" }] }))
+                         { "node": holdfast_types::NodeId::from_u128(3), "name": "three", "unread": "gone" }] }))
         .expect("a page");
         let (url, now) = (PageUrl::new("/audit"), Timestamp::from_ms(61_000));
         let text = render(&page, &url, now).into_string();

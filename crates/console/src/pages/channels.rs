@@ -8,8 +8,8 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::routes;
 use axum::response::Response;
+use holdfast_api::routes;
 use maud::html;
 
 const CHANNEL: Field = Field::new("channel", "Channel", Kind::Choice(&[]));

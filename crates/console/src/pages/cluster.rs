@@ -7,10 +7,10 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::{BackupRow, BackupStatus, ClusterStatus, Failover, MemberRow, routes};
 use axum::response::Response;
+use holdfast_api::{BackupRow, BackupStatus, ClusterStatus, Failover, MemberRow, routes};
+use holdfast_types::Timestamp;
 use maud::{Markup, html};
-use types::Timestamp;
 
 const MEMBER: Field = Field::new("node", "Member", Kind::Choice(&[]));
 
@@ -58,7 +58,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
 }
 
 fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
-    let name = |node: &types::NodeId| {
+    let name = |node: &holdfast_types::NodeId| {
         let member = status.members.iter().find(|member| member.node == *node);
         member.map_or_else(|| node.to_string(), |member| member.name.to_string())
     };
@@ -190,11 +190,11 @@ mod tests {
     #[test]
     fn an_unreachable_member_has_its_problem() {
         let status: ClusterStatus = serde_json::from_value(json!({
-            "cluster": "c", "own": types::NodeId::from_u128(1), "failover": "operator", "leader": null, "epoch": 3,
+            "cluster": "c", "own": holdfast_types::NodeId::from_u128(1), "failover": "operator", "leader": null, "epoch": 3,
             "term": 5, "quorum": false, "head": 9, "members": [
-                { "node": types::NodeId::from_u128(1), "name": "one", "peer": "p", "api": "", "votes": true, "leads": false,
+                { "node": holdfast_types::NodeId::from_u128(1), "name": "one", "peer": "p", "api": "", "votes": true, "leads": false,
                   "heard_ms": 0, "lag_events": 0, "fenced": true },
-                { "node": types::NodeId::from_u128(2), "name": "two", "peer": "p", "api": "", "votes": true, "leads": false,
+                { "node": holdfast_types::NodeId::from_u128(2), "name": "two", "peer": "p", "api": "", "votes": true, "leads": false,
                   "heard_ms": 130_000, "trouble": "cannot be reached: <b>" }]
         }))
         .expect("a status");

@@ -8,10 +8,10 @@ use crate::{
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };
-use api::{DeployRow, DeployState, EnvStatus, Explanation, InstanceRow, Page, ReleaseRow, routes};
 use axum::{extract::Path, response::Response};
+use holdfast_api::{DeployRow, DeployState, EnvStatus, Explanation, InstanceRow, Page, ReleaseRow, routes};
+use holdfast_types::Timestamp;
 use maud::{Markup, html};
-use types::Timestamp;
 
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("scale", "Scale a process", &routes::SCALE)
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn everything_of_an_environment_is_shown_and_escaped() {
-        let instance = json!([{ "id": types::InstanceId::from_u128(1), "app": "shop", "env": "prod", "process": "web",
+        let instance = json!([{ "id": holdfast_types::InstanceId::from_u128(1), "app": "shop", "env": "prod", "process": "web",
             "release": 3, "node": "one", "state": "booting", "reason": "image_unavailable",
             "detail": "<script>x</script>", "restarts": 2, "address": "fd00::1", "since": 1000 }]);
         let empty = json!({ "rows": [] });
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn a_failed_deploy_has_its_reason_and_the_command_that_rolls_back() {
         let deploy: DeployRow = serde_json::from_value(json!({
-            "id": types::DeployId::from_u128(1), "kind": "deploy", "release": 2, "state": "failed", "started": 1000,
+            "id": holdfast_types::DeployId::from_u128(1), "kind": "deploy", "release": 2, "state": "failed", "started": 1000,
             "deadline": 9000, "ended": 5000, "failures": 3, "attempts": 3, "reason": "<i>its instances</i> failed",
             "way_back": "holdfast rollback 1", "steps": ["decided at", "given up <b>"]
         }))

@@ -5,7 +5,6 @@ use crate::{
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext, query},
 };
-use api::{EventPage, EventRow, SseParser, routes};
 use axum::{
     body::Body,
     http::Request,
@@ -13,10 +12,11 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
+use holdfast_api::{EventPage, EventRow, SseParser, routes};
+use holdfast_server::browser::stream_events;
+use holdfast_types::{EventId, Timestamp};
 use maud::{Markup, html};
-use server::browser::stream_events;
 use std::convert::Infallible;
-use types::{EventId, Timestamp};
 
 /// Events on a page.
 const EVENTS: u64 = 50;

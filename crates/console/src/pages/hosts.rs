@@ -3,7 +3,7 @@
 //! Hosts are boxes in a column, and links are arcs beside it, so that no line crosses a box. A state is shown by dashes
 //! and words, never by colour. The tables of the page say the same for screen readers.
 
-use api::{Link, NodeRow};
+use holdfast_api::{Link, NodeRow};
 use maud::{Markup, html};
 
 /// Hosts that are drawn; the tables have all.
@@ -82,7 +82,7 @@ pub(super) fn round_trip(link: &Link) -> Option<String> {
 
 fn host(nth: usize, node: &NodeRow) -> Markup {
     let state = if node.is_ready() { "ready" } else { &node.state };
-    let zone = node.labels.iter().find(|(name, _)| name.as_str() == types::ZONE_LABEL);
+    let zone = node.labels.iter().find(|(name, _)| name.as_str() == holdfast_types::ZONE_LABEL);
     let zone = zone.map(|(_, zone)| format!(", zone {zone}")).unwrap_or_default();
     let mut lines =
         vec![format!("{}: {state}", shortened(node.name.as_str(), 26)), super::nodes::roles(node) + &zone];
@@ -114,9 +114,9 @@ mod tests {
     use serde_json::{Value, json};
 
     fn node(name: &str, state: &str, links: &Value) -> NodeRow {
-        let none = types::plan::Capacity::default();
+        let none = holdfast_types::plan::Capacity::default();
         let row = json!({
-            "id": types::NodeId::from_u128(1), "name": name, "state": state, "roles": ["agent"], "capacity": none,
+            "id": holdfast_types::NodeId::from_u128(1), "name": name, "state": state, "roles": ["agent"], "capacity": none,
             "used": none, "generation": 1, "acknowledged": 1, "instances": { "shop/prod/web": 2 },
             "labels": { "zone": "north" }, "links": links,
         });

@@ -6,16 +6,16 @@ use crate::{
     layout::{self, Refresh},
     page_context::{ApiResult, PageContext, body_of, query},
 };
-use api::{Code, InstanceRow, Problem, routes};
 use axum::{
     body::Body,
     extract::Path,
     http::{HeaderMap, Request, header},
     response::{IntoResponse, Response},
 };
+use holdfast_api::{Code, InstanceRow, Problem, routes};
+use holdfast_server::browser::wants_events;
+use holdfast_types::Timestamp;
 use maud::{Markup, html};
-use server::browser::wants_events;
-use types::Timestamp;
 
 /// Lines that the page shows.
 const TAIL: u32 = 200;
@@ -39,7 +39,7 @@ pub(crate) async fn instance(
 async fn find(page: &PageContext, app: &str, env: &str, id: &str) -> ApiResult<InstanceRow> {
     let missing =
         || Box::new(Problem::new(Code::NotFound, format!("instance {id} does not exist in {app}/{env}")));
-    let wanted: types::InstanceId = id.parse().map_err(|_| missing())?;
+    let wanted: holdfast_types::InstanceId = id.parse().map_err(|_| missing())?;
     let mut cursor = String::new();
     // Rows are sorted by id.
     loop {

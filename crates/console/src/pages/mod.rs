@@ -1,4 +1,4 @@
-//! One file per resource, named as in `api` and in `server::resources`. Each page reads rows from the API and renders
+//! One file per resource, named as in `api` and in `holdfast_server::resources`. Each page reads rows from the API and renders
 //! them with a pure function; `ACTIONS` are its forms.
 
 pub(crate) mod apps;
@@ -21,8 +21,8 @@ pub(crate) mod users;
 pub(crate) mod volumes;
 
 use super::{Console, actions::Action, page_context::PageContext};
-use api::routes::fill;
 use axum::{Router, routing::get};
+use holdfast_api::routes::fill;
 use maud::{Markup, html};
 
 /// All actions, with the path of their page in the menu.

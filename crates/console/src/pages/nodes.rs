@@ -8,10 +8,10 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::{NodeRow, routes};
 use axum::response::Response;
+use holdfast_api::{NodeRow, routes};
+use holdfast_types::plan::NodeRole;
 use maud::{Markup, html};
-use types::plan::NodeRole;
 
 /// Rows of the table of links.
 const LINKS: usize = 150;
@@ -66,7 +66,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
                     @if let Some(drain) = &node.drain { br; (drain) }
                 }),
                 ("Roles", &|node| html! { (roles(node)) }),
-                ("Labels", &|node| or_dash(Some(types::labels_text(&node.labels)).filter(|text| !text.is_empty()))),
+                ("Labels", &|node| or_dash(Some(holdfast_types::labels_text(&node.labels)).filter(|text| !text.is_empty()))),
                 ("Instances", &|node| html! {
                     @if node.instances.is_empty() { "none" }
                     @for (process, count) in &node.instances { (count) " × " (process) br; }

@@ -6,11 +6,11 @@ use crate::{
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };
-use api::{ClusterStatus, Code, EnvStatus, EventPage, NodeRow, Page, Ready, routes};
 use axum::response::Response;
+use holdfast_api::{ClusterStatus, Code, EnvStatus, EventPage, NodeRow, Page, Ready, routes};
+use holdfast_types::{EventId, Timestamp};
 use maud::{Markup, html};
 use std::collections::BTreeMap;
-use types::{EventId, Timestamp};
 
 /// Environments that are shown.
 const ENVIRONMENTS: usize = 24;
@@ -96,8 +96,9 @@ fn render(overview: &Overview) -> Markup {
 }
 
 fn environments(environments: &[EnvStatus]) -> Markup {
-    let sum =
-        |env: &EnvStatus, count: fn(&api::ProcessStatus) -> u32| env.processes.iter().map(count).sum::<u32>();
+    let sum = |env: &EnvStatus, count: fn(&holdfast_api::ProcessStatus) -> u32| {
+        env.processes.iter().map(count).sum::<u32>()
+    };
     table(
         "environments",
         "Environments",
@@ -177,14 +178,14 @@ fn nodes(nodes: &[NodeRow]) -> Markup {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use api::Problem;
+    use holdfast_api::Problem;
     use serde_json::json;
 
     /// A status as the API sends it.
     pub(in super::super) fn status() -> EnvStatus {
         serde_json::from_value(json!({
-            "id": types::EnvId::from_u128(1), "org": "main", "app": "shop", "env": "prod",
-            "release": { "id": types::ReleaseId::from_u128(1), "number": 3,
+            "id": holdfast_types::EnvId::from_u128(1), "org": "main", "app": "shop", "env": "prod",
+            "release": { "id": holdfast_types::ReleaseId::from_u128(1), "number": 3,
                 "image": { "reference": "r/shop:1", "digest": format!("sha256:{}", "a".repeat(64)) },
                 "created": 1000, "state": "promoted", "current": true },
             "deploy": null,

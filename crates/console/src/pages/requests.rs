@@ -7,10 +7,10 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::{RequestState, RequestVerdict, routes};
 use axum::response::Response;
+use holdfast_api::{RequestState, RequestVerdict, routes};
+use holdfast_types::Timestamp;
 use maud::{Markup, html};
-use types::Timestamp;
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("void", "Void this request", &routes::REQUEST_VOID)
     .command("requests void {id}")

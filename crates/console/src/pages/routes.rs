@@ -6,10 +6,10 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::{RouteRow, routes};
 use axum::response::Response;
+use holdfast_api::{RouteRow, routes};
+use holdfast_types::manifest::RouteMode;
 use maud::{Markup, html};
-use types::manifest::RouteMode;
 
 /// `GET /routes`
 pub(crate) async fn show(page: PageContext) -> Response {

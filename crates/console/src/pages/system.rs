@@ -7,8 +7,8 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::routes;
 use axum::response::Response;
+use holdfast_api::routes;
 use maud::html;
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("rebuild", "Rebuild a view", &routes::VIEW_REBUILD)

@@ -8,8 +8,8 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::routes;
 use axum::response::Response;
+use holdfast_api::routes;
 use maud::html;
 
 pub(crate) const NAME: Field = Field::new("name", "Name", Kind::Text);

@@ -11,10 +11,10 @@ use crate::{
     layout::Refresh,
     page_context::{ApiResult, PageContext, query},
 };
-use api::{Page, PersonRow, TokenRow, operation::List, routes};
 use axum::response::Response;
+use holdfast_api::{Page, PersonRow, TokenRow, operation::List, routes};
+use holdfast_types::limits;
 use maud::{Markup, html};
-use types::limits;
 
 const USER: Field = Field::new("name", "User", Kind::Choice(&[]));
 const NEW_PASSWORD: Field = Field::new("password", "New password", Kind::Password("new-password"));

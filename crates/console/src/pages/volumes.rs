@@ -8,11 +8,11 @@ use crate::{
     layout::Refresh,
     page_context::PageContext,
 };
-use api::{VolumeRow, routes};
 use axum::{extract::Path, response::Response};
+use holdfast_api::{VolumeRow, routes};
+use holdfast_types::Timestamp;
 use maud::{Markup, html};
 use serde_json::json;
-use types::Timestamp;
 
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("snapshot-volume", "Take a snapshot", &routes::VOLUME_TASK)
@@ -62,7 +62,8 @@ pub(crate) async fn all(page: PageContext) -> Response {
 
 /// Volumes, with links to their pages.
 pub(super) fn volumes_table(volumes: &[VolumeRow], now: Timestamp) -> Markup {
-    let proven = |volume: &VolumeRow| volume.last_proven().and_then(|backup| api::proven_copy(backup, now));
+    let proven =
+        |volume: &VolumeRow| volume.last_proven().and_then(|backup| holdfast_api::proven_copy(backup, now));
     table(
         "volumes",
         "Volumes",

@@ -2,7 +2,7 @@
 //! power failure it gets both without a server.
 
 use super::{SOON, Scenario, indent, say};
-use demo::{Failure, Outcome, fingerprint, get_blocking, wait_for};
+use holdfast_testkit::{Failure, Outcome, fingerprint, get_blocking, wait_for};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,

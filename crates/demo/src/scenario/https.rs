@@ -1,7 +1,7 @@
 //! HTTPS by itself: a name gets its certificate from Debian's `pebble`, a real ACME server, and a new one in time.
 
 use super::{SOON, Scenario, indent, say};
-use demo::{Load, Outcome, Pebble, PebbleOptions, Platform, Target, get_blocking, wait_for};
+use holdfast_testkit::{Load, Outcome, Pebble, PebbleOptions, Platform, Target, get_blocking, wait_for};
 use std::{
     path::Path,
     time::{Duration, Instant},

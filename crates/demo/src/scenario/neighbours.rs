@@ -5,7 +5,7 @@
 //! connected with a pair of interfaces.
 
 use super::{Scenario, indent, say};
-use demo::{Debian, Failure, Outcome, Process, image, wait_for};
+use holdfast_testkit::{Debian, Failure, Outcome, Process, image, wait_for};
 use std::{path::Path, process::Command};
 
 /// The addresses of this machine and the other one.
@@ -36,7 +36,10 @@ impl Outside {
         ip(&format!("-n {name} address add {FAR} dev {far}"))?;
         ip(&format!("-n {name} link set {far} up"))?;
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &name]).arg(image::demo_app()?).env("DEMO_VERSION", "outside");
+        command
+            .args(["netns", "exec", &name])
+            .arg(holdfast_testkit::demo_app())
+            .env("DEMO_VERSION", "outside");
         outside.server = Some(Process::start(dir, "outside", &mut command)?);
         wait_for("the server outside", super::SOON, || std::net::TcpStream::connect(OUTSIDE).ok().map(drop))?;
         Ok(outside)
@@ -98,7 +101,8 @@ pub(super) fn variables() -> String {
 pub(super) fn wait_until_connected(scenario: &Scenario) -> Outcome {
     wait_for("an answer of the database and of the server outside", super::SOON, || {
         let answer =
-            demo::get_blocking(&scenario.routes.tcp, "/asks", std::time::Duration::from_secs(6)).ok()?;
+            holdfast_testkit::get_blocking(&scenario.routes.tcp, "/asks", std::time::Duration::from_secs(6))
+                .ok()?;
         (answer.status == 200).then_some(())
     })
     .map_err(|failure| Failure::new("the app asks", failure))

@@ -4,7 +4,7 @@ use crate::{
     confirmation::Content,
     state::{Environment, State},
 };
-use types::{AppId, DeployId, EnvId};
+use holdfast_types::{AppId, DeployId, EnvId};
 
 impl Content {
     /// What an environment declares, serves and routes.

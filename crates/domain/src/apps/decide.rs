@@ -12,7 +12,7 @@ use crate::{
     rejection::Rejection,
     state::State,
 };
-use types::{AppId, EnvId};
+use holdfast_types::{AppId, EnvId};
 
 /// Decides a command about apps.
 pub(crate) fn decide(state: &State, command: &AppCommand) -> Result<Decision, Rejection> {
@@ -73,7 +73,7 @@ fn check(now: &Content, shown: &Content, confirmed: Option<&Confirmed>) -> Resul
 }
 
 /// How many events the deletion of these environments is. A command causes at most
-/// [`types::limits::COMMAND_EVENTS`], an app's own among them.
+/// [`holdfast_types::limits::COMMAND_EVENTS`], an app's own among them.
 pub fn deletion_events(state: &State, envs: impl IntoIterator<Item = EnvId>) -> usize {
     envs.into_iter().map(|env| deletion(state, env, None).map_or(0, |events| events.len())).sum()
 }

@@ -5,7 +5,7 @@ pub(crate) mod decide;
 pub(crate) mod state;
 
 use crate::confirmation::{Confirmed, Content};
-use types::{AppId, EnvId};
+use holdfast_types::{AppId, EnvId};
 
 /// Commands about apps. `shown` is what was confirmed; only what is empty is deleted without a confirmation.
 #[derive(Clone, Debug, PartialEq, Eq)]

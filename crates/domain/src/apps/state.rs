@@ -4,9 +4,9 @@ use crate::{
     event::{Envelope, Event},
     state::{Org, State},
 };
+use holdfast_types::{AppId, EnvId, Name, OrgId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use types::{AppId, EnvId, Name, OrgId};
 
 /// An app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,14 +12,14 @@ use crate::{
     rejection::Rejection,
     state::{InstanceState, State},
 };
-use imbl::{OrdMap, Vector};
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
-use types::{
+use holdfast_types::{
     Epoch, EventId, Generation, InstanceId,
     history::{Adoption, Held},
     limits,
 };
+use imbl::{OrdMap, Vector};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// An adopted log, and how far its plans were adopted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -12,9 +12,9 @@ use crate::{
     requests::Verdict,
     state::{Decided, Deploy, Environment, Instance, Rollout, State, Token},
 };
+use holdfast_types::{DurationMs, RequestId, Timestamp, limits};
 use imbl::OrdMap;
 use std::sync::Arc;
-use types::{DurationMs, RequestId, Timestamp, limits};
 
 /// Decides the corrected time and request horizon. Only the platform requests this, and only once: a log that is only
 /// slightly ahead waits for the clocks to catch up.

@@ -11,7 +11,7 @@ use crate::{
     state::{MemberState, State},
     tokens::{NewToken, create, created, usable},
 };
-use types::{Name, NodeId, OrgId, TokenId, limits};
+use holdfast_types::{Name, NodeId, OrgId, TokenId, limits};
 
 /// Decides a command about the cluster.
 pub(crate) fn decide(

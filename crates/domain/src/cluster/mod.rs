@@ -6,7 +6,7 @@ pub(crate) mod decide;
 pub(crate) mod state;
 
 use crate::{confirmation::Confirmed, state::Taken, tokens::NewToken};
-use types::{InstanceId, Name, NodeId, RequestId, Timestamp};
+use holdfast_types::{InstanceId, Name, NodeId, RequestId, Timestamp};
 
 /// A member to be.
 #[derive(Clone, Debug, PartialEq, Eq)]

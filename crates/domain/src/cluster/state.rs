@@ -4,8 +4,8 @@ use crate::{
     event::{Envelope, Event},
     state::State,
 };
+use holdfast_types::{EventId, Name, NodeId};
 use serde::{Deserialize, Serialize};
-use types::{EventId, Name, NodeId};
 
 /// A node that has, or had, a copy of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

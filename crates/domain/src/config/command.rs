@@ -2,8 +2,8 @@
 
 use super::event::{Put, Reviewers, Setting, Settings};
 use crate::confirmation::{Confirmed, Content};
+use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp};
 use std::{collections::BTreeSet, sync::Arc};
-use types::{ChangeId, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp};
 
 /// A requested change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! What is shown before a namespace is deleted or a change is published without review.
 
 use crate::{confirmation::Content, state::State};
-use types::{ChangeId, NamespaceId, hex};
+use holdfast_types::{ChangeId, NamespaceId, hex};
 
 impl Content {
     /// What a namespace of configuration has.

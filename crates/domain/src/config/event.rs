@@ -5,11 +5,11 @@ use crate::{
     confirmation::Confirmed,
     event::{Role, Subject},
 };
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, fmt, sync::Arc};
-use types::{
+use holdfast_types::{
     ByteSize, ChangeId, ConfigKey, NamespaceId, NamespacePath, OrgId, PersonId, Stages, Timestamp, TokenId,
 };
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 /// An author, as reviews see it: a user's token is the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

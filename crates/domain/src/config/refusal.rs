@@ -1,7 +1,7 @@
 //! Why a command about configuration is rejected.
 
 use super::{schema::NotASchema, value::Unfit};
-use types::{ConfigKey, EventId, NamespacePath};
+use holdfast_types::{ConfigKey, EventId, NamespacePath};
 
 /// A key whose version is not the expected one.
 #[derive(Clone, Debug, PartialEq, Eq)]

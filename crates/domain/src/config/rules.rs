@@ -1,7 +1,7 @@
 //! The review rules of a namespace, with inherited ones.
 
 use super::event::{Reviewers, Settings};
-use types::NamespaceId;
+use holdfast_types::NamespaceId;
 
 /// The review rules of a namespace, each from the nearest namespace that sets it.
 #[derive(Clone, Debug, PartialEq, Eq)]

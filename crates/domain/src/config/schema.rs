@@ -9,6 +9,7 @@
 //! character. Schemas are used in decisions only, never when an event is applied.
 
 use super::value::Value;
+use holdfast_types::{ConfigKey, ValueKind, limits};
 use jsonschema::{PatternOptions, ValidationError, Validator, draft202012};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -16,7 +17,6 @@ use std::{
     fmt,
     sync::{Arc, OnceLock},
 };
-use types::{ConfigKey, ValueKind, limits};
 
 const DRAFT: &str = "https://json-schema.org/draft/2020-12/schema";
 /// Keywords about several keys at once, which cannot work when keys are validated separately.

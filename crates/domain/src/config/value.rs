@@ -1,9 +1,9 @@
 //! Values: their kinds, and the one form in which each is kept.
 
 use crate::{bytes, secrets::Sealed};
+use holdfast_types::{Name, ValueKind, hex, limits};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{collections::BTreeMap, fmt, sync::Arc};
-use types::{Name, ValueKind, hex, limits};
 
 /// The bytes of a value, shared. In binary formats they are one piece; in JSON they are text, or
 /// hexadecimal where they are none.
@@ -239,8 +239,8 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
         | (ValueKind::Json, _) => {}
         _ => return Err(Unfit::new(wanted, "it is other JSON")),
     }
-    if !types::long_numbers(bytes).is_empty() {
-        return Err(Unfit::new(wanted, types::LONG_NUMBER));
+    if !holdfast_types::long_numbers(bytes).is_empty() {
+        return Err(Unfit::new(wanted, holdfast_types::LONG_NUMBER));
     }
     let mut out = Vec::with_capacity(bytes.len());
     json.write(&mut out);

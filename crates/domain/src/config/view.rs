@@ -5,13 +5,13 @@
 use super::{Based, ConfigEvent, Put, Rules, Settings, Stage, Who};
 use crate::event::{Envelope, Event};
 use crate::view::{Fault, Mark, View, missing};
+use holdfast_types::{
+    ChangeId, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp, ValueKind, limits,
+};
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
-use types::{
-    ChangeId, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp, ValueKind, limits,
-};
 
 /// What a version made of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

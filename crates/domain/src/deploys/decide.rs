@@ -20,13 +20,13 @@ use crate::{
     secrets::decide::schedule,
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
-use sha2::{Digest as _, Sha256};
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits,
     manifest::{Manifest, Process, first},
     plan::PinnedImage,
 };
+use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
 
 /// Decides a command about deploys.
 pub(crate) fn decide(
@@ -76,9 +76,9 @@ fn place(state: &State, org: OrgId, app: &Name, env: &Name, context: &Context) -
 /// what was declared before there was another form keeps its address.
 pub(crate) fn content(manifest: &Manifest, image: &PinnedImage) -> [u8; 32] {
     #[derive(serde::Serialize)]
-    struct First<'a>(#[serde(with = "first")] &'a Manifest, &'a types::Digest);
+    struct First<'a>(#[serde(with = "first")] &'a Manifest, &'a holdfast_types::Digest);
     #[derive(serde::Serialize)]
-    struct AsText<'a>(#[serde(with = "as_text")] &'a Manifest, &'a types::Digest);
+    struct AsText<'a>(#[serde(with = "as_text")] &'a Manifest, &'a holdfast_types::Digest);
     let bytes = match first::fits(manifest) {
         true => postcard::to_allocvec(&First(manifest, &image.digest)),
         false => postcard::to_allocvec(&AsText(manifest, &image.digest)),

@@ -8,12 +8,12 @@ pub(crate) mod state;
 pub(crate) mod view;
 
 use crate::routes::ports::Ports;
-use serde::{Deserialize, Serialize};
-use types::{
+use holdfast_types::{
     DeployId, EnvId, Name, OrgId, ReleaseId, RouteId,
     manifest::Manifest,
     plan::{PinnedImage, Reason},
 };
+use serde::{Deserialize, Serialize};
 
 /// Why a deploy was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

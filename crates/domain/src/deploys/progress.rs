@@ -6,18 +6,18 @@ use crate::{
     event::{Envelope, Event, Role},
     node_plans::runs_alike,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
-use types::{
+use holdfast_types::{
     DeployId, EnvId, InstanceId, Name, NodeId, ReleaseId, limits,
     manifest::{EnvLabel, Manifest, Strategy},
     plan::Reason,
 };
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The number of instances of a process. Scaling from before it became unique does not count.
-fn capped(process: &types::manifest::Process, scaled: Option<&u32>) -> u32 {
+fn capped(process: &holdfast_types::manifest::Process, scaled: Option<&u32>) -> u32 {
     let count = scaled.copied().unwrap_or(process.replicas);
     if process.unique { count.min(1) } else { count }
 }
@@ -42,7 +42,7 @@ impl State {
         };
         let rolling = env.and_then(|env| known(env.latest)).filter(|(_, deploy)| replaced(deploy));
         let rolling = rolling.map(|(manifest, deploy)| (manifest, &deploy.scale));
-        let one = |(name, process): (&Name, &types::manifest::Process)| {
+        let one = |(name, process): (&Name, &holdfast_types::manifest::Process)| {
             let same = [serving, rolling].into_iter().flatten().find(|(before, _)| {
                 before.processes.get(name).is_some_and(|before| before.replicas == process.replicas)
             });
@@ -58,7 +58,7 @@ impl State {
         let own = target.filter(|id| Some(*id) == env.rolling).and_then(|id| self.deploys.get(&id));
         let scale = own.map_or(&env.scale, |deploy| &deploy.scale);
         let processes = self.release_of(target).map(|release| &release.manifest.processes);
-        let number = |(name, process): (&Name, &types::manifest::Process)| {
+        let number = |(name, process): (&Name, &holdfast_types::manifest::Process)| {
             (name.clone(), capped(process, scale.get(name)))
         };
         processes.into_iter().flatten().map(number).collect()

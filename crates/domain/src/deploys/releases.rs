@@ -5,13 +5,13 @@ use crate::{
     event::{Envelope, Event},
     state::State,
 };
-use serde::{Deserialize, Serialize};
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     DurationMs, EnvId, Name, ReleaseId, Timestamp,
     manifest::{self, Manifest},
     plan::{Defaults, PinnedImage, registry_of},
 };
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// Where a release is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

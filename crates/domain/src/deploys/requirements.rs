@@ -6,12 +6,12 @@ use crate::{
     rejection::Rejection,
     state::{Environment, Instance, Node, State},
 };
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     EnvId, InstanceId, NamespacePath, NodeId, OrgId,
     manifest::{Manifest, Strategy, Unsound},
     plan::PinnedImage,
 };
+use std::sync::Arc;
 
 /// Rejects a rolling deploy whose new instances fit only in place of the old ones: it would wait for ever. If
 /// they fit nowhere, the deploy waits for a node.

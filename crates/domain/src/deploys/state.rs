@@ -10,9 +10,9 @@ use crate::{
     event::{Envelope, Event},
     state::State,
 };
+use holdfast_types::{AppId, DeployId, EnvId, EventId, InstanceId, Name, ReleaseId, Timestamp, plan::Reason};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
-use types::{AppId, DeployId, EnvId, EventId, InstanceId, Name, ReleaseId, Timestamp, plan::Reason};
 
 /// Where a deploy is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ pub struct Deploy {
     pub attempts: u32,
     /// How many there were.
     pub failures: u32,
-    /// How often its instances have ended by themselves soon after it had succeeded; see [`types::limits::DEPLOY_WATCHED`].
+    /// How often its instances have ended by themselves soon after it had succeeded; see [`holdfast_types::limits::DEPLOY_WATCHED`].
     pub crashes: u32,
     /// The newest of all these.
     pub last_failure: Option<Failure>,

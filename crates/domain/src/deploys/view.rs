@@ -6,10 +6,10 @@ use crate::{
     state::DeployState,
     view::{Fault, Mark, View, missing},
 };
+use holdfast_types::{DeployId, EnvId, ReleaseId, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use types::{DeployId, EnvId, ReleaseId, Timestamp};
 
 /// One step of a deploy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

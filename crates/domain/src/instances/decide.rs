@@ -13,13 +13,13 @@ use crate::{
     rejection::Rejection,
     state::{Instance, InstanceState, Release, State},
 };
+use holdfast_types::{
+    DeployId, EnvId, InstanceId, Name, NodeId, ReleaseId, RouteId, manifest::Strategy, plan::Transition,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv6Addr,
     sync::Arc,
-};
-use types::{
-    DeployId, EnvId, InstanceId, Name, NodeId, ReleaseId, RouteId, manifest::Strategy, plan::Transition,
 };
 
 /// Decides a command about instances.

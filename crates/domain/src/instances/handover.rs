@@ -15,12 +15,12 @@ use crate::{
     state::{Instance, InstanceState, NodeState, Release, State},
     volumes::{self, VolumeEvent, VolumeRefusal},
 };
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
-use types::{
+use holdfast_types::{
     ByteSize, DeployId, EnvId, InstanceId, Name, NodeId, VolumeId, limits, manifest::Manifest, plan::Reason,
     volume::Condition,
 };
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The instances that have to stop before one with volumes starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

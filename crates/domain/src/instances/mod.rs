@@ -4,7 +4,7 @@ pub(crate) mod decide;
 pub(crate) mod handover;
 pub(crate) mod state;
 
-use types::{DeployId, EnvId, InstanceId, Name, NodeId, plan::Transition};
+use holdfast_types::{DeployId, EnvId, InstanceId, Name, NodeId, plan::Transition};
 
 /// Commands about instances: the first is from agents, the others are from the rollout planner.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,13 +15,13 @@ use crate::{
     nodes::state::Charge,
     state::State,
 };
-use serde::{Deserialize, Serialize};
-use std::{net::Ipv6Addr, sync::Arc};
-use types::{
+use holdfast_types::{
     ByteSize, DeployId, DurationMs, EnvId, EventId, Generation, InstanceId, MilliCpu, Name, NodeId,
     ReleaseId, Timestamp, limits,
     plan::{Change, Reason},
 };
+use serde::{Deserialize, Serialize};
+use std::{net::Ipv6Addr, sync::Arc};
 
 /// Where an instance is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

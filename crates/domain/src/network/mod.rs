@@ -5,13 +5,13 @@
 pub(crate) mod prefixes;
 pub(crate) mod remote;
 
-use imbl::{OrdMap, OrdSet};
-use remote::Changed;
-use serde::{Deserialize, Serialize};
-use types::{
+use holdfast_types::{
     EnvId, Generation, Name, NodeId, OrgId,
     network::{IpPrefix, Ranges},
 };
+use imbl::{OrdMap, OrdSet};
+use remote::Changed;
+use serde::{Deserialize, Serialize};
 
 /// The state of the network.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

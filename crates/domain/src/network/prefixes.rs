@@ -6,15 +6,15 @@ use crate::{
     rejection::Rejection,
     state::{Instance, Node, State},
 };
+use holdfast_types::{
+    NodeId,
+    network::{IPV4_RANGES, IPV6_RANGE, IpPrefix, NODE_IPV4_BITS, NODE_IPV6_BITS, Ranges},
+    plan::NodeRole,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::Arc,
-};
-use types::{
-    NodeId,
-    network::{IPV4_RANGES, IPV6_RANGE, IpPrefix, NODE_IPV4_BITS, NODE_IPV6_BITS, Ranges},
-    plan::NodeRole,
 };
 
 /// The addresses for instances in an IPv4 prefix: all but the first and the last.

@@ -8,14 +8,14 @@ use crate::{
     event::Envelope,
     state::{InstanceState, State},
 };
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     EnvId, Generation, Name, NodeId, OrgId,
     manifest::EnvLabel,
     network::{Remote, RemoteEnv, RemoteInstance},
     plan::NodeRole,
 };
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 const FIRST: EnvId = EnvId::from_u128(0);
 const LAST: EnvId = EnvId::from_u128(u128::MAX);

@@ -1,8 +1,8 @@
 //! What is shown before a node is disabled or removed.
 
 use crate::{confirmation::Content, state::State};
+use holdfast_types::{InstanceId, NodeId, hex};
 use sha2::{Digest as _, Sha256};
-use types::{InstanceId, NodeId, hex};
 
 impl Content {
     /// The state of a node and its instances.

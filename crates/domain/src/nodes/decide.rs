@@ -11,11 +11,11 @@ use crate::{
     state::{Node, NodeState, State},
     tokens::{create, usable},
 };
-use std::{collections::BTreeSet, sync::Arc};
-use types::{
+use holdfast_types::{
     Labels, Name, NodeId, TokenId, labels_text, limits,
     plan::{Capacity, NodeRole},
 };
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Decides a command about nodes.
 pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) -> Result<Decision, Rejection> {

@@ -8,12 +8,12 @@ use crate::{
     confirmation::{Confirmed, Content},
     tokens::NewToken,
 };
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-use types::{
+use holdfast_types::{
     Labels, Name, NodeId, TokenId,
     plan::{Capacity, NodeRole},
 };
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Whether the leases of a node are current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

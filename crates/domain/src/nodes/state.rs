@@ -6,12 +6,12 @@ use crate::{
     event::{Envelope, Event},
     state::{InstanceState, State},
 };
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
-use types::{
+use holdfast_types::{
     ByteSize, EventId, Generation, InstanceId, Labels, MilliCpu, Name, NodeId, TokenId, limits,
     plan::{Capacity, NodeRole},
 };
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 
 /// Where a node is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ pub struct Node {
     /// The /64 its instances' addresses come from.
     pub prefix: Ipv6Addr,
     /// The IPv4 prefix by which other hosts know its instances; none while it is the only agent.
-    pub ipv4: Option<types::network::IpPrefix>,
+    pub ipv4: Option<holdfast_types::network::IpPrefix>,
     /// How many host numbers of that prefix were taken or skipped so far.
     pub host_numbers: u64,
     /// Where it is in its life.

@@ -8,7 +8,7 @@ use crate::{
     state::{NodeState, State},
     volumes,
 };
-use types::{
+use holdfast_types::{
     Timestamp, limits,
     plan::{NodeRole, Reason},
 };

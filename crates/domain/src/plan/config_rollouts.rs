@@ -9,8 +9,8 @@ use crate::{
     node_plans::{names_config, reads_config},
     state::{NodeState, Rollout, State},
 };
+use holdfast_types::{ClientId, EventId, NamespaceId, NodeId, Timestamp, limits};
 use std::collections::BTreeMap;
-use types::{ClientId, EventId, NamespaceId, NodeId, Timestamp, limits};
 
 /// The newest heartbeat of one client for one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,13 +6,13 @@ use crate::{
     config::{ChangeStep, ConfigCommand},
     state::State,
 };
-use types::{Timestamp, limits};
+use holdfast_types::{Timestamp, limits};
 
 /// Publishes due changes, earliest first. The decision suspends one that cannot be published, so it is requested only
 /// once. A change waits for the end of a rollout in progress.
 pub fn publishing(state: &State, now: Timestamp) -> Vec<Step> {
     let due = state.config.due.iter().take_while(|(at, _)| *at <= now);
-    let step = |(at, change): &(Timestamp, types::ChangeId)| {
+    let step = |(at, change): &(Timestamp, holdfast_types::ChangeId)| {
         let found = state.config.changes.get(change)?;
         if state.config.holds_up(found, now).is_some() {
             return None;

@@ -14,8 +14,8 @@ use crate::{
     nodes::NodeHealth,
     state::{InstanceState, NodeState, State},
 };
+use holdfast_types::{EnvId, Name, NodeId, Timestamp, limits, manifest::Strategy};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{EnvId, Name, NodeId, Timestamp, limits, manifest::Strategy};
 
 /// The progress of a drain.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use crate::{
     nodes::NodeHealth,
     state::{NodeState, State},
 };
+use holdfast_types::{Generation, InstanceId, Name, NodeId, Timestamp, plan::NodeRole};
 use std::collections::BTreeSet;
-use types::{Generation, InstanceId, Name, NodeId, Timestamp, plan::NodeRole};
 
 /// Whether every edge that counts acts on a plan at least this new.
 pub fn let_go(state: &State, observed: &Observed, now: Timestamp, generation: Generation) -> bool {

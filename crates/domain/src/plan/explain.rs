@@ -17,8 +17,10 @@ use crate::{
     secrets::listed,
     state::{Crash, Deploy, DeployState, InstanceState, NodeState, RouteState, State},
 };
+use holdfast_types::{
+    DeployId, EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits, manifest::Strategy,
+};
 use std::collections::BTreeMap;
-use types::{DeployId, EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits, manifest::Strategy};
 
 /// Instances named in one line; the rest is counted.
 const NAMED: usize = 4;
@@ -376,7 +378,7 @@ pub(super) fn replica_text(survey: &Survey<'_>, replica: &Replica<'_>) -> String
             }
             if let Some((reason, detail)) = &instance.reason {
                 text.push_str(&format!(", {reason}"));
-                if *reason == types::plan::Reason::OomKilled {
+                if *reason == holdfast_types::plan::Reason::OomKilled {
                     text.push_str(&format!(" at its cap of {}", instance.memory));
                 }
                 if !detail.is_empty() {

@@ -10,8 +10,8 @@ use super::{
     survey::{Group, Survey},
 };
 use crate::state::{Node, State};
+use holdfast_types::{EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL, labels_text, limits};
 use std::collections::BTreeMap;
-use types::{EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL, labels_text, limits};
 
 /// One node as a place for one process.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use crate::{
     state::{Deploy, State},
     volumes::{Rooms, Volume},
 };
-use types::{ByteSize, DurationMs, Name, NodeId, VolumeId, limits, volume::Condition};
+use holdfast_types::{ByteSize, DurationMs, Name, NodeId, VolumeId, limits, volume::Condition};
 
 /// How far a node's clock may be behind for its snapshot to count as one of a deploy.
 const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);

@@ -13,8 +13,8 @@ use crate::{
     instances::handover::{Seat, obstacle},
     volumes::{Rooms, Volume, VolumeCommand},
 };
+use holdfast_types::{ByteSize, DeployId, Name, VolumeId, limits, manifest::Strategy, volume::Condition};
 use std::collections::BTreeSet;
-use types::{ByteSize, DeployId, Name, VolumeId, limits, manifest::Strategy, volume::Condition};
 
 impl<'a> Survey<'a> {
     /// A replica as the target declares it.

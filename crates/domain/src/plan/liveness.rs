@@ -11,7 +11,7 @@ use crate::{
     nodes::NodeHealth,
     state::{Node, NodeState, State},
 };
-use types::{DurationMs, EnvId, NodeId, Timestamp, limits, plan::NodeRole};
+use holdfast_types::{DurationMs, EnvId, NodeId, Timestamp, limits, plan::NodeRole};
 
 /// Between two moves of the horizon, so that it does not fill the log.
 const HORIZON_STEP: DurationMs = DurationMs::from_secs(600);

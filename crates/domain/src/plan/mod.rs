@@ -49,7 +49,7 @@ pub use rollout::{Round, next_wake, rollout};
 pub use sites::check_volumes;
 
 use crate::{command::Command, observed::fresh};
-use types::{DurationMs, EventId, limits};
+use holdfast_types::{DurationMs, EventId, limits};
 
 /// A planner's command, the event that caused it, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -19,15 +19,15 @@ use crate::{
     nodes::NodeHealth,
     state::{Instance, Node, State},
 };
+use holdfast_types::{
+    ByteSize, EnvId, LabelValue, MilliCpu, Name, NodeId, Timestamp, ZONE_LABEL, labels_text,
+    manifest::{Placement, Process},
+    plan::NodeRole,
+};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BinaryHeap},
     sync::Arc,
-};
-use types::{
-    ByteSize, EnvId, LabelValue, MilliCpu, Name, NodeId, Timestamp, ZONE_LABEL, labels_text,
-    manifest::{Placement, Process},
-    plan::NodeRole,
 };
 
 /// Reasons named in one refusal; the rest is counted.

@@ -25,11 +25,11 @@ use crate::{
     deploys::DeployFailure,
     state::{Deploy, DeployState, RouteState, State},
 };
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     DeployId, DurationMs, EnvId, EventId, InstanceId, Name, Timestamp, limits, manifest::Strategy,
     plan::Reason,
 };
+use std::sync::Arc;
 
 /// What is missing in one environment. Bounded by [`limits::PLAN_STEPS`].
 pub fn rollout(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {

@@ -14,11 +14,11 @@ use crate::{
     state::State,
     volumes::{Rooms, VolumeRefusal, decide::may_create},
 };
-use std::{collections::BTreeMap, sync::Arc};
-use types::{
+use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, limits, manifest::Manifest, plan::NodeRole,
     volume::Condition,
 };
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The room for volumes on each node. Placing takes from it.
 pub(super) struct Sites {

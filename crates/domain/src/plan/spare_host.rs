@@ -6,8 +6,8 @@
 
 use super::placement::{Ask, Fleet};
 use crate::{rejection::Rejection, state::State};
+use holdfast_types::{EnvId, Name, OrgId, manifest::Manifest};
 use std::collections::BTreeMap;
-use types::{EnvId, Name, OrgId, manifest::Manifest};
 
 /// What an environment is to run: a manifest, and how many of each process.
 pub(crate) type Demand<'a> = (&'a Manifest, BTreeMap<Name, u32>);

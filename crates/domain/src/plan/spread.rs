@@ -2,11 +2,11 @@
 
 use super::survey::{Group, Replica, Survey};
 use crate::state::{InstanceState, State};
+use holdfast_types::{EnvId, InstanceId, Name, NodeId, ZONE_LABEL};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
-use types::{EnvId, InstanceId, Name, NodeId, ZONE_LABEL};
 
 impl State {
     /// The live instances of an environment that break a hard rule of its target: their node lacks a required label, or

@@ -13,14 +13,14 @@ use crate::{
     nodes::NodeHealth,
     state::{Deploy, DeployState, Environment, Instance, InstanceState, NodeState, Release, State},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
-use types::{
+use holdfast_types::{
     DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp, limits,
     manifest::{Process, RouteMode, Strategy},
     plan::RouteMatch,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 /// What the environment is doing.

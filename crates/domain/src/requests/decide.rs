@@ -8,7 +8,7 @@ use crate::{
     rejection::Rejection,
     state::State,
 };
-use types::{RequestId, Timestamp, limits};
+use holdfast_types::{RequestId, Timestamp, limits};
 
 /// Decides a command about requests.
 pub(crate) fn decide(

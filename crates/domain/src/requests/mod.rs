@@ -3,8 +3,8 @@
 pub(crate) mod decide;
 pub(crate) mod state;
 
+use holdfast_types::{AppId, DeployId, EnvId, NodeId, ReleaseId, RequestId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
-use types::{AppId, DeployId, EnvId, NodeId, ReleaseId, RequestId, Timestamp, TokenId};
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,10 +10,10 @@ use crate::{
     event::{Actor, Envelope, Event},
     state::State,
 };
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use types::{DurationMs, EventId, RequestId, Timestamp};
 
 /// A verdict and where it stands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,7 +148,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::TokenId;
+    use holdfast_types::TokenId;
 
     const NOW: u64 = 1_800_000_000_000;
 

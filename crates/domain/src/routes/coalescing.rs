@@ -7,8 +7,8 @@ use crate::{
     observed::Observed,
     state::{Route, State},
 };
+use holdfast_types::{HostPattern, limits, manifest::RouteMode};
 use std::collections::BTreeSet;
-use types::{HostPattern, limits, manifest::RouteMode};
 
 /// Which hosts of other environments the certificates behind a TLS route cover. Those of other orgs are not named.
 pub fn warning(state: &State, observed: &Observed, route: &Route) -> Option<String> {

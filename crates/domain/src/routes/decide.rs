@@ -8,12 +8,12 @@ use super::{
     server_names,
 };
 use crate::{command::Context, deploys::DeployKind, event::Event, rejection::Rejection, state::State};
-use std::collections::BTreeMap;
-use types::{
+use holdfast_types::{
     EnvId, OrgId, RouteId,
     manifest::{HttpOptions, Manifest, Route as Declared},
     plan::RouteMatch,
 };
+use std::collections::BTreeMap;
 
 /// Takes the names and ports of a manifest that its environment does not have yet. Those that it has are not checked
 /// again.

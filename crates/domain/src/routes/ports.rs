@@ -15,13 +15,13 @@ use crate::{
     observed::{NodeStatus, Observed},
     state::{Holder, MemberState, Route, Scope, State},
 };
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     HostName, Name, NodeId, PortRange,
     limits::HOLDFAST_PORTS,
     manifest::Manifest,
     plan::{NodeRole, RouteMatch},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a server knows of ports and edges when a command is decided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -152,7 +152,7 @@ impl Ports {
     }
 }
 
-fn new_port(state: &State, route: &types::manifest::Route) -> Option<u16> {
+fn new_port(state: &State, route: &holdfast_types::manifest::Route) -> Option<u16> {
     let key = route.key()?;
     let RouteMatch::Tcp { listen } = key else { return None };
     (!state.route_keys.contains_key(&key)).then_some(listen)

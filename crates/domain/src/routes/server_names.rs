@@ -9,8 +9,8 @@
 
 use super::ports::chooses_freely;
 use crate::{event::Actor, state::State};
+use holdfast_types::{HostName, HostPattern, plan::RouteMatch};
 use std::collections::BTreeSet;
-use types::{HostName, HostPattern, plan::RouteMatch};
 
 /// Why a route cannot have a host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,12 +4,12 @@ use crate::{
     event::{Envelope, Event},
     state::State,
 };
-use serde::{Deserialize, Serialize};
-use types::{
+use holdfast_types::{
     EnvId, Generation, Name, RouteId,
     manifest::{HttpOptions, ProxyProtocol},
     plan::RouteMatch,
 };
+use serde::{Deserialize, Serialize};
 
 /// Where a route is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

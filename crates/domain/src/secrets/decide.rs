@@ -16,11 +16,11 @@ use crate::{
     requests::Done,
     state::{Bundle, Release, State},
 };
+use holdfast_types::{DeployId, EnvId, ReleaseId, SecretKey, limits, manifest::Manifest};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use types::{DeployId, EnvId, ReleaseId, SecretKey, limits, manifest::Manifest};
 
 /// Decides a command about secrets.
 pub(crate) fn decide(

@@ -15,13 +15,13 @@ pub(crate) mod decide;
 pub(crate) mod state;
 
 use crate::{bytes, event::Subject};
+use holdfast_types::{DeployId, EnvId, SecretKey, hex};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::Arc,
 };
-use types::{DeployId, EnvId, SecretKey, hex};
 
 /// Encrypted bytes. In JSON they are hexadecimal digits.
 #[derive(Clone, PartialEq, Eq)]

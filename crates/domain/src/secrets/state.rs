@@ -3,13 +3,13 @@
 use super::{Sealed, SecretEvent, Wrapped};
 use crate::event::{Actor, Envelope};
 use crate::state::{Deploy, DeployState, Environment, State};
+use holdfast_types::{DeployId, EnvId, EventId, SecretKey, Timestamp, limits};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use types::{DeployId, EnvId, EventId, SecretKey, Timestamp, limits};
 
 /// One value of a bundle. It stays sealed for the version that set it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

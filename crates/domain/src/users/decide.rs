@@ -13,7 +13,7 @@ use crate::{
     rejection::Rejection,
     state::{Holder, Identity, Person, State, Token},
 };
-use types::{Name, OrgId, PersonId, Timestamp, limits};
+use holdfast_types::{Name, OrgId, PersonId, Timestamp, limits};
 
 /// Decides a command about users.
 pub(crate) fn decide(state: &State, command: &UserCommand, context: &Context) -> Result<Decision, Rejection> {

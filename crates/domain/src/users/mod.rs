@@ -4,7 +4,7 @@ pub(crate) mod decide;
 pub(crate) mod state;
 
 use crate::{event::Role, state::Identity};
-use types::{Name, OrgId, PersonId};
+use holdfast_types::{Name, OrgId, PersonId};
 
 /// Commands about users.
 #[derive(Clone, Debug, PartialEq, Eq)]

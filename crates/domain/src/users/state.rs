@@ -4,9 +4,9 @@ use crate::{
     event::{Envelope, Event, Role},
     state::State,
 };
+use holdfast_types::{EventId, Name, OrgId, ParseError, PersonId, TokenId, limits};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, str::FromStr};
-use types::{EventId, Name, OrgId, ParseError, PersonId, TokenId, limits};
 
 /// A user. Removed users are remembered, because events refer to them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use super::{FORMAT, Volume, VolumeCommand};
 use crate::{command::Command, observed::Observed, plan::Step, scheduler::Alert, state::State};
-use types::{
+use holdfast_types::{
     DurationMs, Timestamp, VolumeId, limits,
     volume::{Condition, Usage},
 };

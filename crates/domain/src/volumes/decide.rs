@@ -10,11 +10,11 @@ use crate::{
     rejection::Rejection,
     state::State,
 };
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, VolumeId, limits,
     volume::{Condition, DesiredVolume, Origin, Task},
 };
+use std::sync::Arc;
 
 /// Decides a command about volumes.
 pub(crate) fn decide(

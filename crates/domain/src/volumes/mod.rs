@@ -29,12 +29,12 @@ use crate::{
     scheduler::Alert,
     secrets::Sealed,
 };
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use types::{
+use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, Timestamp, VolumeId,
     volume::{Backup, Condition, Failure, Handover, Origin, Proof, Snapshot, Task, TaskResult, VolumeReport},
 };
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The format of events from which on there are volumes.
 pub const FORMAT: u32 = 5;
@@ -207,7 +207,11 @@ pub enum VolumeCommand {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum VolumeRefusal {
-    #[error("a volume has from {} to {}, not {size}", types::limits::VOLUME_MIN, types::limits::VOLUME_MAX)]
+    #[error(
+        "a volume has from {} to {}, not {size}",
+        holdfast_types::limits::VOLUME_MIN,
+        holdfast_types::limits::VOLUME_MAX
+    )]
     Size { size: ByteSize },
     #[error(
         "volume {volume} has {size}{}, and a volume never shrinks; to get one of {wanted}, create it and copy the files",

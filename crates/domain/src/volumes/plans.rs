@@ -1,12 +1,12 @@
 //! Volumes in the plans of nodes.
 
 use crate::state::State;
-use std::collections::BTreeMap;
-use types::{
+use holdfast_types::{
     InstanceId, Name, NodeId, VolumeId,
     manifest::Manifest,
     volume::{DesiredVolume, Mount, Origin, VolumePlan},
 };
+use std::collections::BTreeMap;
 
 impl State {
     /// A volume in the plan of its node; none once it is gone.

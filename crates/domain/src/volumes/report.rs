@@ -7,12 +7,12 @@ use crate::{
     rejection::Rejection,
     state::{InstanceState, State},
 };
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     NodeId, Timestamp, VolumeId, limits,
     plan::{Change, Reason},
     volume::{Backup, Condition, DesiredVolume, Failure, TaskResult, VolumeReport},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Applies what an agent reports. A report about an unknown volume, or one of another node, is ignored: a log that was
 /// restored may not know it.

@@ -13,7 +13,7 @@ use crate::{
     rejection::Rejection,
     state::State,
 };
-use types::{
+use holdfast_types::{
     ByteSize, EnvId, Name, NodeId, Timestamp, VolumeId, limits,
     volume::{Backup, Condition, DesiredVolume, Origin},
 };
@@ -284,7 +284,7 @@ impl Restore {
 
 fn snapshot((id, volume): (VolumeId, &Volume), number: u32) -> Result<Found, Rejection> {
     let is_going = volume.desired == DesiredVolume::Deleted
-        || volume.tasks.values().any(|task| *task == types::volume::Task::DeleteSnapshot(number));
+        || volume.tasks.values().any(|task| *task == holdfast_types::volume::Task::DeleteSnapshot(number));
     let found = volume.report.snapshots.iter().find(|snapshot| snapshot.number == number && !is_going);
     let at = found.ok_or_else(|| missing(format!("snapshot {number} of volume {}", volume.short_name())))?.at;
     let mut backups = volume.report.backups.iter().rev().chain(&volume.source);

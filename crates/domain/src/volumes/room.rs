@@ -7,12 +7,12 @@ use crate::{
     rejection::Rejection,
     state::{Node, State},
 };
-use std::{collections::BTreeMap, sync::Arc};
-use types::{
+use holdfast_types::{
     ByteSize, EnvId, NodeId, VolumeId, limits,
     plan::{NodeRole, Reason},
     volume::{DesiredVolume, NodeVolumes, Usage},
 };
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The room that is left on a node: what its lease says, less the volumes and the growth that it does not count yet.
 pub fn room(state: &State, node: NodeId, seen: &NodeVolumes) -> ByteSize {
@@ -20,7 +20,7 @@ pub fn room(state: &State, node: NodeId, seen: &NodeVolumes) -> ByteSize {
     let promised = wanted.map(|(id, volume)| match (seen.usage.contains_key(&id), volume.ready) {
         (true, Some(_)) => volume.size.bytes().saturating_sub(volume.report.size.bytes()),
         (true, None) => 0,
-        (false, Some(_)) if volume.report.condition != types::volume::Condition::Ready => 0,
+        (false, Some(_)) if volume.report.condition != holdfast_types::volume::Condition::Ready => 0,
         (false, _) => volume.size.bytes(),
     });
     ByteSize::from_bytes(promised.fold(seen.room.bytes(), u64::saturating_sub))

@@ -8,14 +8,14 @@ use crate::{
     secrets::Sealed,
     state::{InstanceState, State},
 };
-use imbl::{OrdMap, OrdSet};
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
-use types::{
+use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, RequestId, Timestamp, VolumeId, limits,
     manifest::{self, BackupPolicy, SnapshotPolicy},
     volume::{Backup, Condition, DesiredVolume, NodeVolumes, Origin, Task, VolumeReport},
 };
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// A volume. The record of a deleted one stays, for its backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use crate::world::World;
 use holdfast_domain::{Actor, BackupNote, BackupStep, Command, Event, Handled, Rejection};
-use types::{EventId, TokenId, limits};
+use holdfast_types::{EventId, TokenId, limits};
 
 fn note(world: &mut World, note: BackupNote) -> Vec<Event> {
     world.ok(Command::Backup(note))

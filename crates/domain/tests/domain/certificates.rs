@@ -11,13 +11,13 @@ use holdfast_domain::{
     routes::ports::closed,
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     Digest, DurationMs, HostPattern, OrgId, Timestamp,
     certificate::{Cause, Facts, Failure, Ledger, Renewal, Try},
     limits,
     manifest::RouteMode,
 };
+use std::sync::Arc;
 
 const SHOP: &str = "shop.acme.example";
 

@@ -10,7 +10,7 @@ use holdfast_domain::{
     config::Who,
     webhooks::{Channel, ChannelKind, WebhookCommand, WebhookEvent},
 };
-use types::{ByteSize, DeployId, OrgId, WebhookId, plan::NodeRole};
+use holdfast_types::{ByteSize, DeployId, OrgId, WebhookId, plan::NodeRole};
 
 fn slack() -> Channel {
     Channel { kind: ChannelKind::Slack, target: vec![1, 2, 3].into() }
@@ -53,7 +53,7 @@ fn a_channel_gets_the_alerts_that_it_was_created_for() {
     world.ok(Command::Backup(BackupNote::Failed { step: BackupStep::Backup, why: "gone".into() }));
 
     let waiting = |id: WebhookId| -> Vec<&str> {
-        let kind = |event: &types::EventId| world.log[event.get() as usize - 1].event.kind();
+        let kind = |event: &holdfast_types::EventId| world.log[event.get() as usize - 1].event.kind();
         world.state.webhooks.all[&id].waiting.iter().map(kind).collect()
     };
     assert_eq!(waiting(all), ["deploy.failed", "node.health_changed", "backup.failed"]);

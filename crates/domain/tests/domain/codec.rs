@@ -15,14 +15,14 @@ use holdfast_domain::{
     state::{Holder, Identity, Taken},
     webhooks::{GivenUp, WebhookEvent},
 };
-use std::{collections::BTreeSet, net::Ipv6Addr, path::PathBuf};
-use types::{
+use holdfast_types::{
     AppId, ByteSize, ChangeId, ConfigKey, DeployId, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu,
     NamespaceId, NodeId, OrgId, PersonId, ReleaseId, RequestId, RouteId, SecretKey, Stages, Timestamp,
     TokenId, ValueKind, WebhookId,
     manifest::ProxyProtocol,
     plan::{Capacity, Change, NodeRole, Reason, RouteMatch},
 };
+use std::{collections::BTreeSet, net::Ipv6Addr, path::PathBuf};
 
 fn changes() -> Vec<Change> {
     let (reason, detail) = (Reason::OomKilled, "killed at 64Mi".to_owned());
@@ -385,7 +385,7 @@ fn of_platform() -> Vec<Event> {
     let token = TokenId::from_u128(10);
     let at = Timestamp::from_ms(1_800_000_000_000);
     let mut declared = manifest("shop", "1.4", &[("web", 2, 64), ("worker", 1, 32)], Some("shop.example"));
-    declared.deploy.stable = types::limits::DEPLOY_STABLE;
+    declared.deploy.stable = holdfast_types::limits::DEPLOY_STABLE;
     let capacity = Capacity { memory: ByteSize::from_mib(512), cpu: MilliCpu::new(1500) };
     let address: Ipv6Addr = "fd00::7".parse().expect("an address");
     let roles = BTreeSet::from([NodeRole::Agent, NodeRole::Edge]);

@@ -6,12 +6,12 @@ use holdfast_domain::{
     Actor, ClusterCommand, Command, Event, Handled, NewToken, RequestCommand, Role, Spent, TokenCommand,
     state::DeployState,
 };
-use proptest::prelude::*;
-use std::collections::BTreeSet;
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, RequestId, Timestamp, TokenId, limits,
     plan::{Change, NodeRole},
 };
+use proptest::prelude::*;
+use std::collections::BTreeSet;
 
 const DAY: DurationMs = DurationMs::from_secs(24 * 3600);
 const HOURS: DurationMs = DurationMs::from_secs(8 * 3600);

@@ -7,7 +7,7 @@ use holdfast_domain::{
     Rejection, node_plans,
     state::{InstanceState, NodeState},
 };
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, EnvId,
     plan::{Change, NodeRole},
 };

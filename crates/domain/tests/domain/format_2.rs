@@ -5,7 +5,7 @@ use crate::{
     world::{image, manifest, name},
 };
 use holdfast_domain::{Envelope, Event, registries::RegistryEvent};
-use types::{
+use holdfast_types::{
     EnvId, OrgId, ReleaseId,
     manifest::{Health, HealthKind},
 };
@@ -13,7 +13,7 @@ use types::{
 /// What only members that read format 2 are sent.
 pub fn events() -> Vec<Event> {
     let mut declared = manifest("shop", "1.5", &[("web", 2, 64)], None);
-    declared.deploy.stable = types::limits::DEPLOY_STABLE;
+    declared.deploy.stable = holdfast_types::limits::DEPLOY_STABLE;
     declared.network.allow_from = ["blog/prod".parse().expect("an environment")].into();
     let web = declared.processes.get_mut(&name("web")).expect("it is there");
     web.stop_signal = Some("SIGRTMIN+3".parse().expect("a signal"));

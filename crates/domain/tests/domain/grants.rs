@@ -2,8 +2,8 @@
 
 use crate::world::{World, manifest};
 use holdfast_domain::node_plans;
+use holdfast_types::{ByteSize, EnvId, Generation, manifest::Manifest, plan::NodeRole};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ByteSize, EnvId, Generation, manifest::Manifest, plan::NodeRole};
 
 fn database(tag: &str, allow_from: &[&str]) -> Manifest {
     let mut manifest = manifest("db", tag, &[("pg", 1, 64)], None);
@@ -15,9 +15,9 @@ fn database(tag: &str, allow_from: &[&str]) -> Manifest {
 fn handle(world: &mut World) -> (Generation, BTreeMap<EnvId, BTreeSet<EnvId>>) {
     for _ in 0..40 {
         world.lease_all();
-        world.agents(&mut |_, _| types::plan::Change::Ready);
+        world.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
         world.plan();
-        world.wait(types::DurationMs::from_secs(5));
+        world.wait(holdfast_types::DurationMs::from_secs(5));
     }
     let plan = node_plans::node_plan(&world.state, "test", world.node_named("one")).expect("a plan");
     (plan.generation, plan.allowed)

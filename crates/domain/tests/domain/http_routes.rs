@@ -7,7 +7,7 @@ use crate::{
 use holdfast_domain::{
     Command, DeployCommand, Envelope, Event, Ports, Rejection, node_plans::edge_plan, state::Org,
 };
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, EnvId, OrgId, RouteId,
     manifest::{HttpOptions, HttpVersion, Manifest, ProxyProtocol, RouteMode},
     plan::{Change, EdgeRoute, NodeRole, RouteMatch},

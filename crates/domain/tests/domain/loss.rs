@@ -6,7 +6,7 @@ use holdfast_domain::{
     PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, node_plans, plan,
     state::InstanceState,
 };
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, InstanceId, NodeId, limits,
     manifest::Manifest,
     plan::{Change, NodeRole},

@@ -5,7 +5,9 @@ use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed, Done, Event, Handled, NewMember, NewToken,
     NodeCommand, Rejection, Role,
 };
-use types::{ByteSize, DurationMs, MilliCpu, NodeId, RequestId, Timestamp, TokenId, limits, plan::Capacity};
+use holdfast_types::{
+    ByteSize, DurationMs, MilliCpu, NodeId, RequestId, Timestamp, TokenId, limits, plan::Capacity,
+};
 
 const SECRET: [u8; 32] = [5; 32];
 const FIRST: NodeId = NodeId::from_u128(77);

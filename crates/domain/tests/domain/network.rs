@@ -5,13 +5,13 @@ use holdfast_domain::{
     Addressing, ClusterCommand, Command, Event, NewToken, NodeCommand, Rejection, State,
     node_plans::node_plan, overlay::OverlayCommand,
 };
-use std::collections::BTreeSet;
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, Generation, MilliCpu, NodeId,
     manifest::Manifest,
     network::{IpPrefix, Ranges},
     plan::{Capacity, Change, NodePlan, NodeRole},
 };
+use std::collections::BTreeSet;
 
 fn net(text: &str) -> IpPrefix {
     text.parse().expect("a network")

@@ -5,7 +5,7 @@ use holdfast_domain::{
     Command, Event, Rejection,
     overlay::{self, OverlayCommand, OverlayEvent},
 };
-use types::{
+use holdfast_types::{
     ByteSize, NodeId,
     overlay::{Announcement, OverlayPlan},
     plan::NodeRole,

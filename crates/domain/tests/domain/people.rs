@@ -5,8 +5,8 @@ use holdfast_domain::{
     Actor, Command, Event, Handled, NewToken, Rejection, Role, TokenCommand, UserCommand,
     state::{Holder, Identity, Scope},
 };
+use holdfast_types::{DurationMs, PersonId, Timestamp, TokenId};
 use proptest::prelude::*;
-use types::{DurationMs, PersonId, Timestamp, TokenId};
 
 fn add(world: &mut World, called: &str, role: Role) -> PersonId {
     let command =

@@ -6,20 +6,20 @@ use holdfast_domain::{
     plan::{self, Round},
     state::{DeployState, InstanceState},
 };
-use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     ByteSize, EnvId, InstanceId, Labels, NodeId,
     manifest::{Manifest, Placement, Strategy as Order},
     plan::{NodeRole, Reason},
 };
+use proptest::prelude::*;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub fn events() -> Vec<Event> {
     vec![Event::NodeConfigured { node: NodeId::from_u128(9), labels: labels("zone=a"), drain_parallel: 2 }]
 }
 
 fn labels(text: &str) -> Labels {
-    text.split_whitespace().map(|label| types::parse_label(label).expect("a label")).collect()
+    text.split_whitespace().map(|label| holdfast_types::parse_label(label).expect("a label")).collect()
 }
 
 fn configure(node: NodeId, set: &str, remove: &[&str], drain_parallel: Option<u32>) -> Command {
@@ -38,7 +38,7 @@ fn cluster(hosts: &[(&str, u64, &str)]) -> World {
     let mut world = World::new();
     world.node("edge", &[NodeRole::Edge], ByteSize::from_mib(0));
     for (called, mib, set) in hosts {
-        world.wait(types::DurationMs::from_ms(1));
+        world.wait(holdfast_types::DurationMs::from_ms(1));
         join(&mut world, called, *mib, set);
     }
     world
@@ -47,7 +47,7 @@ fn cluster(hosts: &[(&str, u64, &str)]) -> World {
 fn app(called: &str, tag: &str, (replicas, mib): (u32, u64), rules: &Placement) -> Manifest {
     let mut manifest = manifest(called, tag, &[("web", replicas, mib)], Some(&format!("{called}.example")));
     manifest.processes.values_mut().for_each(|process| process.placement = rules.clone());
-    manifest.deploy.deadline = types::DurationMs::from_secs(600);
+    manifest.deploy.deadline = holdfast_types::DurationMs::from_secs(600);
     manifest
 }
 
@@ -119,7 +119,7 @@ fn labels_are_set_removed_and_bounded() {
     world.ok(configure(a, "zone=y", &["disk"], None));
     assert_eq!(world.state.nodes[&a].labels, labels("zone=y"));
     assert!(world.ok(configure(a, "zone=y", &["disk"], None)).is_empty());
-    let many: String = (0..types::limits::NODE_LABELS).map(|nth| format!("l{nth}=x ")).collect();
+    let many: String = (0..holdfast_types::limits::NODE_LABELS).map(|nth| format!("l{nth}=x ")).collect();
     for (command, why) in [
         (configure(a, &many, &[], None), "labels of a node: at most"),
         (configure(a, "disk=ssd", &["disk"], None), "both set and removed"),
@@ -274,9 +274,9 @@ fn the_spare_host_is_kept_from_applies_and_scales_and_used_after_a_loss() {
 
 /// Plans every environment against one state, as the server does.
 fn round(world: &mut World) {
-    world.wait(types::DurationMs::from_secs(1));
+    world.wait(holdfast_types::DurationMs::from_secs(1));
     world.lease_all();
-    world.agents(&mut |_, _| types::plan::Change::Ready);
+    world.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
     let (mut round, state) = (Round::default(), world.state.clone());
     let steps: Vec<_> =
         state.envs.keys().flat_map(|env| round.rollout(&state, *env, &world.observed, world.now)).collect();

@@ -7,11 +7,11 @@ use holdfast_domain::{
     plan::placement::{Ask, Fleet, Placed},
     state::InstanceState,
 };
-use std::collections::BTreeMap;
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, EnvId, MilliCpu, NodeId, limits,
     plan::{Change, NodeRole, Reason},
 };
+use std::collections::BTreeMap;
 
 pub fn pass(world: &mut World) {
     world.wait(DurationMs::from_secs(1));
@@ -125,7 +125,7 @@ fn fm_n1_a_release_that_dies_after_it_was_ready_replaces_nothing() {
 fn fm_n2_what_was_stopped_first_runs_again_when_the_new_release_fails() {
     let (mut world, env) = serving();
     let mut next = manifest("shop", "2", &[("web", 2, 64)], Some("shop.example"));
-    next.deploy.strategy = types::manifest::Strategy::Recreate;
+    next.deploy.strategy = holdfast_types::manifest::Strategy::Recreate;
     world.apply(next).expect("accepted");
     for _ in 0..30 {
         world.wait(DurationMs::from_secs(1));
@@ -315,7 +315,7 @@ fn place(world: &World, asks: &[Ask]) -> Vec<Placed> {
 fn placement_refuses_with_a_reason_per_node() {
     let mut world = World::new();
     let env = EnvId::from_u128(1);
-    let ask = Ask::new(env, &name("web"), &types::manifest::Process::new(ByteSize::from_mib(64)), 1);
+    let ask = Ask::new(env, &name("web"), &holdfast_types::manifest::Process::new(ByteSize::from_mib(64)), 1);
     let none = place(&world, std::slice::from_ref(&ask)).remove(0).unplaced.expect("no nodes");
     assert_eq!(none.to_string(), "no node has room: no node has joined as an agent");
     let silent = world.node("silent", &[NodeRole::Agent], ByteSize::from_mib(512));
@@ -416,7 +416,7 @@ fn a_log_that_oversubscribes_memory_is_not_gone_on_with() {
     let mut state = world.state.clone();
     for nth in 1..=8 {
         let Event::InstanceAllocated { instance, .. } = &mut again.event else { panic!("it is one") };
-        *instance = types::InstanceId::from_u128(nth);
+        *instance = holdfast_types::InstanceId::from_u128(nth);
         again.id = state.head.next();
         state.apply(&again);
     }

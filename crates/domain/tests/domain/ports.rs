@@ -8,12 +8,12 @@ use holdfast_domain::{
     routes::ports::{closed, reserved_on},
     state::Holder,
 };
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     ByteSize, NodeId,
     manifest::{Manifest, Route, RouteMode},
     plan::{Listening, NodeRole},
 };
+use std::sync::Arc;
 
 /// An app with a route on a port of its own.
 fn on(app: &str, port: u16) -> Manifest {

@@ -6,12 +6,12 @@ use holdfast_domain::{
     Command, DeployCommand, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, State, codec,
     plan, state::InstanceState, view,
 };
-use proptest::prelude::*;
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, EventId, InstanceId, NodeId,
     manifest::{Manifest, ProxyProtocol, Strategy as DeployStrategy},
     plan::{Change, NodeRole, Reason},
 };
+use proptest::prelude::*;
 
 /// What may happen, by small numbers that are taken modulo what there is.
 #[derive(Clone, Debug)]

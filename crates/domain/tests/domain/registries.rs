@@ -2,7 +2,7 @@
 
 use crate::world::{World, image, manifest, name};
 use holdfast_domain::{Actor, Command, DeployCommand, Handled, NewToken, Role, TokenCommand};
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs,
     plan::{Change, NodeRole, Reason, registry_of},
 };

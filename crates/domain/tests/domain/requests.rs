@@ -6,8 +6,10 @@ use holdfast_domain::{
     RequestCommand, Role, TokenCommand, Verdict,
     plan::{Step, garbage},
 };
+use holdfast_types::{
+    ByteSize, DurationMs, EnvId, Epoch, RequestId, Timestamp, TokenId, limits, plan::NodeRole,
+};
 use proptest::prelude::*;
-use types::{ByteSize, DurationMs, EnvId, Epoch, RequestId, Timestamp, TokenId, limits, plan::NodeRole};
 
 const ASKER: Actor = Actor::Token(TokenId::from_u128(1));
 

@@ -7,13 +7,13 @@ use holdfast_domain::{
     secrets::{KeyName, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped},
     state::{DeployState, InstanceState},
 };
-use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     ByteSize, DeployId, DurationMs, EnvId, SecretKey, limits,
     manifest::Manifest,
     plan::{Change, NodeRole, Reason},
 };
+use proptest::prelude::*;
+use std::collections::{BTreeMap, BTreeSet};
 
 fn key(text: &str) -> SecretKey {
     text.parse().expect("a name")

@@ -9,12 +9,12 @@ use holdfast_domain::{
     Actor, Command, DeployCommand, DeployFailure, Event, Handled, InstanceCommand, NewToken, NodeCommand,
     Rejection, RequestCommand, Role, TokenCommand, Verdict, node_plans, plan, state::InstanceState,
 };
-use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
-use types::{
+use holdfast_types::{
     ByteSize, InstanceId, RequestId, TokenId,
     manifest::{ProxyProtocol, Strategy},
     plan::{Backend, Change, NodeRole, Reason, RouteMatch},
 };
+use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
 
 struct Story {
     world: World,
@@ -235,7 +235,7 @@ impl Story {
             ["plan"] => drop(self.world.plan()),
             ["wait", span] => self.world.wait(span.parse().expect("a span")),
             ["pass", count] => (0..count.parse::<u32>().expect("a number")).for_each(|_| {
-                self.world.wait(types::DurationMs::from_secs(1));
+                self.world.wait(holdfast_types::DurationMs::from_secs(1));
                 self.world.lease_all();
                 self.world.agents(&mut |_, _| Change::Ready);
                 self.world.plan();
@@ -380,7 +380,8 @@ impl Story {
         let instance = self.instance(called);
         let found = &self.world.state.instances[&instance];
         let (node, sequence, at) = (found.node, found.report, self.world.now);
-        let transitions = vec![types::plan::Transition { instance, sequence, at, change: change.clone() }];
+        let transitions =
+            vec![holdfast_types::plan::Transition { instance, sequence, at, change: change.clone() }];
         if self.world.ok(Command::Instance(InstanceCommand::Report { node, transitions })).is_empty() {
             self.note("nothing new");
         }
@@ -390,7 +391,7 @@ impl Story {
         self.name_all();
         let join = self.tokens[&format!("join-{text}")];
         let roles = [NodeRole::Agent].into();
-        let capacity = types::plan::Capacity::default();
+        let capacity = holdfast_types::plan::Capacity::default();
         self.submit(Command::Node(NodeCommand::Enrol {
             addressing: Default::default(),
             join,

@@ -5,7 +5,7 @@ use holdfast_domain::{
     Envelope, Event,
     view::{self, Checkpointed, Fault, View, Views},
 };
-use types::{ByteSize, DeployId, EventId, plan::NodeRole};
+use holdfast_types::{ByteSize, DeployId, EventId, plan::NodeRole};
 
 fn log() -> Vec<Envelope> {
     let mut world = World::new();
@@ -13,7 +13,7 @@ fn log() -> Vec<Envelope> {
     world.apply(manifest("shop", "1", &[("web", 2, 32)], Some("shop.example"))).expect("accepted");
     for _ in 0..8 {
         world.lease_all();
-        world.agents(&mut |_, _| types::plan::Change::Ready);
+        world.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
         world.plan();
     }
     world.log

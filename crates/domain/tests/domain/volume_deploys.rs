@@ -8,15 +8,15 @@ use holdfast_domain::{
     state::{DeployState, InstanceState},
     volumes::{Restore, Rooms, Source, VolumeCommand},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
-use types::{
+use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, InstanceId, NodeId, VolumeId,
     manifest::{BackupPolicy, Manifest, Strategy, Volume},
     plan::{Change, Desired, InstanceSpec, NodePlan, NodeRole, Reason},
     volume::{Backup, Condition, NodeVolumes, Proof, Snapshot, Usage, VolumeReport},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 const fn mib(count: u64) -> ByteSize {
@@ -406,7 +406,7 @@ fn volumes_are_created_only_where_they_can_be() {
     assert!(scene.world.state.volumes.all.is_empty());
     assert!(
         plan::next_wake(&scene.world.state, scene.env(), &scene.world.observed, scene.world.now)
-            <= Some(scene.world.now.plus(types::limits::PLACEMENT_RETRY))
+            <= Some(scene.world.now.plus(holdfast_types::limits::PLACEMENT_RETRY))
     );
     scene.pools.insert(small, 200);
     assert_eq!(

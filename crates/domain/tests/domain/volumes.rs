@@ -11,8 +11,7 @@ use holdfast_domain::{
     volumes::{Rooms, Volume, VolumeCommand, VolumeEvent},
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
-use std::{collections::BTreeMap, sync::Arc};
-use types::{
+use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, NodeId, Timestamp, VolumeId, limits,
     manifest::{self, BackupPolicy, Manifest},
     plan::{Change, NodePlan, NodeRole, Reason},
@@ -21,6 +20,7 @@ use types::{
         VolumeReport,
     },
 };
+use std::{collections::BTreeMap, sync::Arc};
 
 type Outcome = Result<Vec<Event>, Rejection>;
 

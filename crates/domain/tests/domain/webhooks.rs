@@ -10,7 +10,7 @@ use holdfast_domain::{
     state::Webhook,
     webhooks::{GivenUp, WebhookCommand, WebhookEvent},
 };
-use types::{Epoch, EventId, OrgId, WebhookId, limits};
+use holdfast_types::{Epoch, EventId, OrgId, WebhookId, limits};
 
 fn create(
     desk: &mut Desk,

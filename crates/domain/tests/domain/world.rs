@@ -9,8 +9,7 @@ use holdfast_domain::{
     state::{DeployState, Instance, InstanceState, Node, Route},
     view::Views,
 };
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     AppId, ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name,
     NodeId, OrgId, RequestId, RouteId, Timestamp,
     manifest::{
@@ -18,6 +17,7 @@ use types::{
     },
     plan::{Capacity, Change, Desired, NodeRole, PinnedImage, Reason, Transition},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 pub fn name(text: &str) -> Name {
     text.parse().expect("a name")
@@ -174,7 +174,8 @@ impl World {
     /// The node renews its leases.
     pub fn lease(&mut self, id: NodeId) {
         let machine = &self.machines[&id];
-        let ports = types::plan::Listening { http: Some(Default::default()), ..Default::default() }.into();
+        let ports =
+            holdfast_types::plan::Listening { http: Some(Default::default()), ..Default::default() }.into();
         let seen =
             RoleStatus { last: self.now, generation: machine.generation, ports, ..RoleStatus::default() };
         let has = |role| machine.roles.contains(&role).then(|| seen.clone());
@@ -270,7 +271,7 @@ impl World {
     pub fn plan(&mut self) -> usize {
         let mut taken = 0;
         let mut run = |world: &mut Self, steps: Vec<Step>| {
-            assert!(steps.len() <= types::limits::PLAN_STEPS, "a pass is bounded");
+            assert!(steps.len() <= holdfast_types::limits::PLAN_STEPS, "a pass is bounded");
             taken += steps.len();
             steps.into_iter().for_each(|step| drop(world.step(step)));
         };

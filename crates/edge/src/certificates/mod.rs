@@ -5,6 +5,10 @@
 
 pub mod store;
 
+use holdfast_types::{
+    Digest, HostName, HostPattern,
+    plan::{CertifiedKey, Challenge, EdgePlan},
+};
 use parking_lot::{Mutex, RwLock};
 use rustls::{
     ServerConfig,
@@ -18,10 +22,6 @@ use std::{
     sync::Arc,
 };
 use tokio::sync::watch;
-use types::{
-    Digest, HostName, HostPattern,
-    plan::{CertifiedKey, Challenge, EdgePlan},
-};
 
 /// The application protocol of TLS-ALPN-01 (RFC 8737, 4).
 pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";

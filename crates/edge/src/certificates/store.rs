@@ -4,14 +4,14 @@
 
 use super::{Certificates, Loaded};
 use crate::control_link::ControlLink;
-use rt::{Backoff, Disk, DiskError, OsRandom, SealingKey, if_exists, jittered, replace_file};
+use holdfast_rt::{Backoff, Disk, DiskError, OsRandom, SealingKey, if_exists, jittered, replace_file};
+use holdfast_types::{Digest, HostPattern, hex, limits, plan::CertifiedKey};
 use std::{
     collections::{BTreeMap, HashMap},
     path::{Path, PathBuf},
     sync::Arc,
 };
 use tokio::time::timeout;
-use types::{Digest, HostPattern, hex, limits, plan::CertifiedKey};
 
 const DIRECTORY: &str = "certificates";
 const KEY: &str = "key";

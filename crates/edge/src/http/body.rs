@@ -3,6 +3,7 @@
 use super::{client::Client, exchange::Exchange, pages::Refusal, pool::Borrowed, send_timeout};
 use crate::hosts::Lost;
 use bytes::Bytes;
+use holdfast_types::{limits, manifest::HttpVersion};
 use hyper::{
     Version,
     body::{Body, Frame, Incoming, SizeHint},
@@ -18,7 +19,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
-use types::{limits, manifest::HttpVersion};
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
 

@@ -2,6 +2,7 @@
 
 use super::{headers::Origin, tunnel::Tunnel};
 use crate::edge::Shared;
+use holdfast_types::{HostName, limits};
 use parking_lot::Mutex;
 use std::{
     io::{self, IoSlice},
@@ -17,7 +18,6 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
-use types::{HostName, limits};
 
 /// The state of one connection.
 pub struct Client {

@@ -5,6 +5,7 @@ use crate::{
     backend::{OpenConnection, Target},
     routing_table::{Route, RouteCounters},
 };
+use holdfast_types::{RouteId, limits, manifest::HttpOptions};
 use hyper::{
     StatusCode,
     header::{HeaderValue, REFERER, USER_AGENT},
@@ -16,7 +17,6 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 use tokio::time::Instant;
-use types::{RouteId, limits, manifest::HttpOptions};
 
 /// The status that is recorded if the client leaves before the response, as by nginx.
 const CLIENT_LEFT: u16 = 499;

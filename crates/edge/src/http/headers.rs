@@ -4,6 +4,7 @@ use super::{
     client::Client,
     request::{self, Ambiguous},
 };
+use holdfast_types::{HostName, cookie, manifest::HttpVersion};
 use hyper::{
     HeaderMap, Method, Request, Uri, Version,
     body::Body,
@@ -14,7 +15,6 @@ use hyper::{
     http::uri::{Authority, Scheme},
 };
 use std::{net::IpAddr, sync::Arc};
-use types::{HostName, cookie, manifest::HttpVersion};
 
 /// The header with the id of a request.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");

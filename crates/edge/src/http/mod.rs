@@ -22,6 +22,7 @@ mod tunnel;
 
 use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::Shared};
 use client::{Client, ClientIo};
+use holdfast_types::{HostName, limits, manifest::HttpVersion};
 use hyper::{
     body::Incoming,
     server::conn::{http1, http2},
@@ -43,7 +44,6 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use types::{HostName, limits, manifest::HttpVersion};
 
 /// The flow-control window of an upload over HTTP/2: 10 MB/s at a round trip of 100 ms. That of a connection is larger,
 /// so that an app which does not read holds up no other.

@@ -5,6 +5,7 @@
 
 use super::{body::Upload, socket::Socket};
 use crate::backend::Target;
+use holdfast_types::{limits, manifest::HttpVersion};
 use hyper::{
     Request, Response,
     body::Incoming,
@@ -22,7 +23,6 @@ use std::{
     time::Duration,
 };
 use tokio::{net::TcpStream, time::Instant};
-use types::{limits, manifest::HttpVersion};
 
 /// Requests on one HTTP/2 connection: the least that RFC 9113, 6.5.2, recommends servers to allow.
 const STREAMS: usize = 100;

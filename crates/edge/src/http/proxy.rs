@@ -26,6 +26,10 @@ use crate::{
     routing_table::{Named, Route, Table},
 };
 use futures_util::future::BoxFuture;
+use holdfast_types::{
+    HostName, limits,
+    manifest::{HttpOptions, HttpVersion},
+};
 use hyper::{
     Method, Request, Response, StatusCode, Version,
     body::{Body, Incoming},
@@ -41,10 +45,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep_until};
-use types::{
-    HostName, limits,
-    manifest::{HttpOptions, HttpVersion},
-};
 
 /// RFC 8555, 8.3.
 const CHALLENGES: &str = "/.well-known/acme-challenge/";

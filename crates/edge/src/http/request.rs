@@ -2,13 +2,13 @@
 //!
 //! hyper checks the syntax. Host, target and framing are left to its user by RFC 9110, 9112 and 9113.
 
+use holdfast_types::HostName;
 use hyper::{
     Method,
     header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING},
     http::request::Parts,
 };
 use std::borrow::Cow;
-use types::HostName;
 
 /// Why a request is ambiguous, for its sender.
 pub type Ambiguous = &'static str;

@@ -1,6 +1,7 @@
 //! Backends that refuse, disappear or are silent, and clients that do.
 
 use crate::stage::*;
+use holdfast_types::{limits, plan::Backend};
 use std::{
     io::ErrorKind,
     time::{Duration, Instant},
@@ -9,7 +10,6 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
-use types::{limits, plan::Backend};
 
 /// An address without a listener.
 fn dead_backend(number: u128) -> Backend {

@@ -1,6 +1,7 @@
 //! Plans that change under load, are refused or acknowledged, and are kept without the control plane.
 
 use crate::{failing::Silent, stage::*};
+use holdfast_types::plan::{EdgePlan, NodeRole};
 use std::{
     sync::{
         Arc,
@@ -9,7 +10,6 @@ use std::{
     time::Duration,
 };
 use tokio::net::TcpStream;
-use types::plan::{EdgePlan, NodeRole};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_changes_under_load_drop_and_misroute_nothing() {

@@ -1,14 +1,14 @@
 //! Which backend gets a connection, and that all bytes are relayed.
 
 use crate::stage::*;
+use holdfast_types::{
+    manifest::ProxyProtocol,
+    plan::{Backend, EdgeRoute},
+};
 use std::{net::SocketAddr, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-};
-use types::{
-    manifest::ProxyProtocol,
-    plan::{Backend, EdgeRoute},
 };
 
 #[tokio::test]

@@ -1,10 +1,14 @@
 //! Test environment: an edge, a control plane in the same process, backends that identify
 //! themselves, and clients that check which backend they reached.
 
-use api::{ClientError, LeaseAnswer};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
+use holdfast_api::{ClientError, LeaseAnswer};
 use holdfast_edge::{Config, ControlLink, Edge, Handle, Plans};
-use rt::RealDisk;
+use holdfast_rt::RealDisk;
+use holdfast_types::{
+    Digest, EnvId, Generation, InstanceId, RouteId, Timestamp,
+    plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -24,10 +28,6 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
-use types::{
-    Digest, EnvId, Generation, InstanceId, RouteId, Timestamp,
-    plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
-};
 
 /// The timeout of all conditions; reached only if a test fails.
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -48,7 +48,7 @@ pub struct Control {
     pub leases: Mutex<Vec<Lease>>,
     /// The response to leases.
     pub reserved: Mutex<Option<BTreeSet<u16>>>,
-    pub server_names: Mutex<Option<BTreeSet<types::HostName>>>,
+    pub server_names: Mutex<Option<BTreeSet<holdfast_types::HostName>>>,
     /// The certificates that it sends if it is asked for them.
     pub certificates: Mutex<Vec<CertifiedKey>>,
     pub up: AtomicBool,
@@ -99,7 +99,7 @@ fn unreachable(why: &str) -> ClientError {
 pub struct ToControl(pub Arc<Control>);
 
 impl ControlLink for ToControl {
-    fn plans(&self, held: types::history::Held) -> BoxFuture<'_, Result<Plans, ClientError>> {
+    fn plans(&self, held: holdfast_types::history::Held) -> BoxFuture<'_, Result<Plans, ClientError>> {
         async move {
             if self.0.hangs.swap(false, SeqCst) {
                 return std::future::pending().await;
@@ -248,7 +248,7 @@ pub fn plan(generation: u64, routes: Vec<EdgeRoute>) -> EdgePlan {
     let ids = (1..).map(RouteId::from_u128);
     EdgePlan {
         cluster: "test".into(),
-        epoch: types::Epoch::new(1),
+        epoch: holdfast_types::Epoch::new(1),
         generation: Generation::new(generation),
         routes: ids.zip(routes).collect::<BTreeMap<_, _>>(),
         ..EdgePlan::default()

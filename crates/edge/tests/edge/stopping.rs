@@ -2,7 +2,7 @@
 
 use crate::stage::*;
 use holdfast_edge::{Edge, StartError};
-use rt::RealDisk;
+use holdfast_rt::RealDisk;
 use std::{
     sync::Arc,
     time::{Duration, Instant},

@@ -1,8 +1,8 @@
 //! The programs that send requests, and how they take turns.
 
 use crate::proxies::{HOST, pinned};
-use demo::Target;
 use futures_util::future::join_all;
+use holdfast_testkit::Target;
 use std::{
     path::Path,
     process::{Child, Command, Stdio},
@@ -51,14 +51,14 @@ impl Load {
 
 /// Runs one load at a time, and stops the others meanwhile. Returns for each its requests and the sum of its turns.
 pub fn in_turns(loads: impl Iterator<Item = Load>) -> Vec<(f64, Duration)> {
-    let stop = |child: &Child| demo::kill(child.id(), libc::SIGSTOP);
+    let stop = |child: &Child| holdfast_testkit::kill(child.id(), libc::SIGSTOP);
     let mut all: Vec<_> = loads.map(Load::start).inspect(stop).map(|child| (child, Duration::ZERO)).collect();
     let mut is_any_running = true;
     while std::mem::take(&mut is_any_running) {
         for (child, time) in &mut all {
             if child.try_wait().expect("a child").is_none() {
                 let began = Instant::now();
-                demo::kill(child.id(), libc::SIGCONT);
+                holdfast_testkit::kill(child.id(), libc::SIGCONT);
                 std::thread::sleep(TURN);
                 stop(child);
                 (*time, is_any_running) = (*time + began.elapsed(), true);

@@ -6,7 +6,7 @@
 mod loads;
 mod proxies;
 
-use demo::{Authority, Target};
+use holdfast_testkit::{Authority, Target};
 use loads::Load;
 use proxies::{Backend, HOST, Kind, Proxy};
 use serde_json::{Map, Value, json};
@@ -177,7 +177,7 @@ fn main() {
         return;
     }
     let is_asked = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
-    rt::open_files(IDLE + 1000);
+    holdfast_rt::open_files(IDLE + 1000);
     let (folder, authority) = (tempfile::tempdir().expect("a directory"), Authority::new().expect("a CA"));
     let (dir, mut report) = (folder.path(), Map::new());
     let backend = Backend::start(dir, &authority);
@@ -198,5 +198,5 @@ fn main() {
         }
     }
     all.into_iter().for_each(Proxy::stop);
-    demo::bench::report("edge", &report.into());
+    holdfast_testkit::bench::report("edge", &report.into());
 }

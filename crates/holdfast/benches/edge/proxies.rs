@@ -1,8 +1,13 @@
 //! The backend and the three proxies, set up to do the same: the same routes, certificate and added headers, no logs.
 
-use api::{ClientError, LeaseAnswer};
-use demo::{Authority, Platform, Process, Role, Stamp, Target, free_ports, get_blocking};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use holdfast_api::{ClientError, LeaseAnswer};
+use holdfast_testkit::{Authority, Platform, Process, Role, Stamp, Target, free_ports, get_blocking};
+use holdfast_types::{
+    Digest, EnvId, Generation, InstanceId, RouteId,
+    history::Held,
+    plan::{self, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
+};
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
@@ -12,11 +17,6 @@ use std::{
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
-use types::{
-    Digest, EnvId, Generation, InstanceId, RouteId,
-    history::Held,
-    plan::{self, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
-};
 
 /// The name of the `tls` route, and the host for `wrk`.
 pub const HOST: &str = "localhost";
@@ -200,7 +200,7 @@ listen https
 
 /// `holdfast edge`, enrolled at a server that is gone, with a plan on its disk that leads to the backend.
 fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
-    let program = demo::bench::program(env!("CARGO_BIN_EXE_holdfast"));
+    let program = &holdfast_testkit::program().to_string_lossy();
     let mut platform = Platform::new(Path::new(program), dir).expect("a platform");
     platform
         .start_server()
@@ -247,19 +247,20 @@ fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
 /// Runs an edge in this process until it has stored the plan and its certificate.
 fn store(data: &Path, link: Fixed) {
     let listen_tcp_address = [127, 0, 0, 1].into();
-    let config = edge::Config {
+    let config = holdfast_edge::Config {
         listen_tls: None,
         listen_http: None,
         metrics: None,
         listen_tcp_address,
-        ..edge::Config::new(data)
+        ..holdfast_edge::Config::new(data)
     };
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
-        let edge = edge::Edge::start(config, Arc::new(rt::RealDisk), Some(Arc::new(link))).expect("an edge");
+        let edge = holdfast_edge::Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(Arc::new(link)))
+            .expect("an edge");
         let (handle, stop) = (edge.handle(), CancellationToken::new());
         let running = tokio::spawn(edge.run(stop.clone()));
         let has_it = || handle.metrics().contains("\nholdfast_edge_certificates 1\n").then_some(());
-        demo::wait_for("the certificate", START, has_it).expect("stored");
+        holdfast_testkit::wait_for("the certificate", START, has_it).expect("stored");
         stop.cancel();
         running.await.expect("it stops");
     });
@@ -268,8 +269,8 @@ fn store(data: &Path, link: Fixed) {
 /// A stand-in for the control plane, which would not route to a backend outside of an instance.
 struct Fixed(EdgePlan, CertifiedKey);
 
-impl edge::ControlLink for Fixed {
-    fn plans(&self, _: Held) -> BoxFuture<'_, Result<edge::Plans, ClientError>> {
+impl holdfast_edge::ControlLink for Fixed {
+    fn plans(&self, _: Held) -> BoxFuture<'_, Result<holdfast_edge::Plans, ClientError>> {
         async { Ok(stream::iter([Ok(self.0.clone())]).chain(stream::pending()).boxed()) }.boxed()
     }
 

@@ -6,7 +6,7 @@ pub mod when;
 
 use crate::{commands::Daily, output::Form, roles::Role};
 use clap::{Args, Parser, Subcommand};
-use types::{DurationMs, Name, RequestId};
+use holdfast_types::{DurationMs, Name, RequestId};
 
 /// Run container images, route traffic to them, and keep serving when parts of the platform fail
 #[derive(Debug, Parser)]

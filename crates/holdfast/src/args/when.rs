@@ -1,7 +1,7 @@
 //! Times on the command line: a date, or a duration from now.
 
+use holdfast_types::{DurationMs, Timestamp};
 use std::str::FromStr;
-use types::{DurationMs, Timestamp};
 
 /// A time. Durations are relative to the clock of the server, because the local one may be wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

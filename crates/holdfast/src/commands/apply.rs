@@ -8,19 +8,19 @@ use crate::{
     interrupt, manifest,
     output::{self, Form},
 };
-use api::{
+use clap::Args;
+use holdfast_api::{
     ApplyRequest, ClientError, Code, DeployRequest, DeployRow, Difference, PlanAnswer, RollbackRequest,
     routes,
 };
-use clap::Args;
+use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
+use holdfast_types::{ByteSize, EventId, Name};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::IsTerminal as _,
     path::{Path, PathBuf},
 };
-use types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
-use types::{ByteSize, EventId, Name};
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {

@@ -2,9 +2,9 @@
 
 use super::delete::{self, DeleteArgs};
 use crate::{context::Context, failure::Failure, output};
-use api::routes;
 use clap::Subcommand;
-use types::Name;
+use holdfast_api::routes;
+use holdfast_types::Name;
 
 #[derive(Debug, Subcommand)]
 pub enum AppsVerb {

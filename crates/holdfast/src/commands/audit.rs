@@ -7,12 +7,14 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{AuditJournal, AuditNews, AuditQuery, AuditRow, AuditVerified, Code, Outcome, Problem, routes};
 use clap::{Args, Subcommand};
-use rt::RealDisk;
-use server::{Journal, JournalError};
+use holdfast_api::{
+    AuditJournal, AuditNews, AuditQuery, AuditRow, AuditVerified, Code, Outcome, Problem, routes,
+};
+use holdfast_rt::RealDisk;
+use holdfast_server::{Journal, JournalError};
+use holdfast_types::{Timestamp, limits};
 use std::path::{Path, PathBuf};
-use types::{Timestamp, limits};
 
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -33,7 +35,7 @@ pub struct AuditArgs {
     pub actor: Option<String>,
     /// Only list entries of this type: confirmed, refused, denied, executed, failed, abandoned, more or lost
     #[arg(long, value_name = "TYPE")]
-    pub r#type: Option<api::AuditType>,
+    pub r#type: Option<holdfast_api::AuditType>,
     /// Only list entries with this outcome: executed, not_executed or unknown
     #[arg(long, value_parser = outcome_of)]
     pub outcome: Option<Outcome>,
@@ -295,20 +297,20 @@ fn damaged(what: String) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::{AuditRequest, AuditType};
+    use holdfast_api::{AuditRequest, AuditType};
 
     #[test]
     fn a_row_is_one_line_whatever_was_asked_for() {
         let forged = "org x\n2026-11-22T10:00:00Z  executed   executed      tok_1  apply";
         let row = AuditRow {
-            at: types::Timestamp::from_ms(1_763_673_600_000),
+            at: holdfast_types::Timestamp::from_ms(1_763_673_600_000),
             kind: AuditType::Refused,
             actor: "tok_2".into(),
             source: None,
             node: None,
             seq: 7,
-            epoch: types::Epoch::new(1),
-            last_event: types::EventId::new(9),
+            epoch: holdfast_types::Epoch::new(1),
+            last_event: holdfast_types::EventId::new(9),
             act: Some("test \u{1b}[1A".into()),
             request: AuditRequest { method: "POST".into(), ..AuditRequest::default() },
             confirmation: None,

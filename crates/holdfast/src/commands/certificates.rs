@@ -5,10 +5,10 @@ use super::{
     delete, follow,
 };
 use crate::{context::Context, failure::Failure, files};
-use api::{CertificateRequest, SecretText, routes};
 use clap::Subcommand;
+use holdfast_api::{CertificateRequest, SecretText, routes};
+use holdfast_types::{HostPattern, limits};
 use std::path::{Path, PathBuf};
-use types::{HostPattern, limits};
 
 #[derive(Debug, Subcommand)]
 pub enum CertsVerb {

@@ -5,9 +5,9 @@ use super::{
     follow,
 };
 use crate::{context::Context, failure::Failure, password};
-use api::{ChannelKind, ChannelRequest, SecretText, routes};
 use clap::{Subcommand, ValueEnum};
-use types::Name;
+use holdfast_api::{ChannelKind, ChannelRequest, SecretText, routes};
+use holdfast_types::Name;
 
 #[derive(Debug, Subcommand)]
 pub enum ChannelsVerb {

@@ -13,12 +13,14 @@ use crate::{
     interrupt,
     output::{self, Form},
 };
-pub use api::shell::quoted;
-use api::{ActDone, Client, ClientError, Code, ConfirmedBy, Explained, Outcome, Problem, WriteResult};
 use clap::Args;
+pub use holdfast_api::shell::quoted;
+use holdfast_api::{
+    ActDone, Client, ClientError, Code, ConfirmedBy, Explained, Outcome, Problem, WriteResult,
+};
+use holdfast_types::{EventId, RequestId};
 use serde_json::{Value as Json, json};
 use std::io::{BufRead, IsTerminal as _, Write};
-use types::{EventId, RequestId};
 
 /// How a guarded action is confirmed.
 #[derive(Clone, Debug, Default, Args)]
@@ -119,7 +121,7 @@ pub async fn act(
     let explained = context.client.explain_act(&action.path, id, &action.body).await;
     // An explanation changes nothing.
     let explained = explained.map_err(Failure::of_read)?;
-    rt::Failpoint::CallExplained.reached();
+    holdfast_rt::Failpoint::CallExplained.reached();
     if explained.token.is_empty() && !args.explain {
         // It destroys nothing, and needs no confirmation.
         return send(context, &action, id, None).await;
@@ -291,7 +293,7 @@ fn summary(done: &ActDone) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::Override;
+    use holdfast_api::Override;
 
     fn explained(overrides: &[(&str, &str)]) -> Explained {
         let each = |(invariant, type_this): &(&str, &str)| Override {

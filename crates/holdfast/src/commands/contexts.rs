@@ -11,9 +11,9 @@ use crate::{
     roles::owner_token,
 };
 use clap::Subcommand;
+use holdfast_types::Name;
 use serde::Serialize;
 use std::path::Path;
-use types::Name;
 
 /// A context as it is listed. Its token is not shown.
 #[derive(Serialize)]
@@ -102,7 +102,7 @@ fn add(saved: &mut Saved, name: Option<Name>, global: &Global) -> Result<(), Fai
     };
     crate::context::servers(server)
         .iter()
-        .try_for_each(|one| one.parse::<api::ServerAddress>().map(drop))
+        .try_for_each(|one| one.parse::<holdfast_api::ServerAddress>().map(drop))
         .map_err(|why| Failure::usage(why, "holdfast contexts add NAME --server https://HOST:7070"))?;
     match (name, &global.token) {
         (None, Some(token)) => saved.keep(server, token),

@@ -2,9 +2,9 @@
 
 use super::confirm::{self, Action, OptionalReasonArgs, Resolve, quoted};
 use crate::{context::Context, failure::Failure};
-use api::operation::{Act, PathParams};
 use clap::Args;
-use types::Name;
+use holdfast_api::operation::{Act, PathParams};
+use holdfast_types::Name;
 
 #[derive(Clone, Debug, Args)]
 pub struct DeleteArgs {

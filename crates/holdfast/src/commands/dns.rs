@@ -1,10 +1,10 @@
 //! `dns`: the records that lead the hosts of all routes to all edges.
 
 use crate::{context::Context, failure::Failure, output};
-use api::{DnsStatus, routes};
+use holdfast_api::{DnsStatus, routes};
+use holdfast_types::{HostPattern, limits};
 use serde::Serialize;
 use std::net::IpAddr;
-use types::{HostPattern, limits};
 
 /// A resource record.
 #[derive(Debug, Serialize)]
@@ -52,7 +52,7 @@ fn notes(status: &DnsStatus) -> Vec<String> {
     let mut notes = Vec::new();
     for edge in &status.edges {
         let (node, private) =
-            (&edge.node, edge.addresses.iter().find(|address| egress::is_inside(**address)));
+            (&edge.node, edge.addresses.iter().find(|address| holdfast_egress::is_inside(**address)));
         notes.extend(match private {
             _ if !edge.online => Some(format!("edge {node} is offline, and is left out")),
             Some(address) => Some(format!(

@@ -6,9 +6,9 @@ use crate::{
     failure::Failure,
     output::{self, ago},
 };
-use api::{EnvStatus, routes};
 use clap::Subcommand;
-use types::Timestamp;
+use holdfast_api::{EnvStatus, routes};
+use holdfast_types::Timestamp;
 
 #[derive(Debug, Subcommand)]
 pub enum EnvsVerb {

@@ -6,9 +6,9 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{EventRow, EventsQuery, routes};
 use clap::Args;
-use types::{EventId, limits};
+use holdfast_api::{EventRow, EventsQuery, routes};
+use holdfast_types::{EventId, limits};
 
 #[derive(Debug, Args)]
 pub struct EventsArgs {

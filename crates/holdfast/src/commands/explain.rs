@@ -6,7 +6,7 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::{
+use holdfast_api::{
     Code, EnvStatus, Explanation, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes,
 };
 
@@ -53,7 +53,8 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
 /// Each process node by node. With one node there is no choice to explain.
 fn print_placement(rows: &[PlacementRow]) {
     for rows in rows.chunk_by(|one, other| one.process == other.process).filter(|rows| rows.len() > 1) {
-        let cut = if rows.len() < types::limits::EXPLAINED_NODES { "" } else { " (the first nodes only)" };
+        let cut =
+            if rows.len() < holdfast_types::limits::EXPLAINED_NODES { "" } else { " (the first nodes only)" };
         output::line("");
         output::line(&format!("placement of {}{cut}", rows[0].process));
         let width = rows.iter().map(|row| row.node.as_str().len()).max().unwrap_or(0);

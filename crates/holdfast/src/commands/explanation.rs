@@ -1,7 +1,7 @@
 //! The explanation of a guarded act as text.
 
 use crate::output;
-use api::Explained;
+use holdfast_api::Explained;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -79,7 +79,9 @@ fn rows_of(rows: &[Value]) -> String {
 
 fn fact(name: &str, value: &Value) -> String {
     match value.as_u64() {
-        Some(ms) if ["lost_from", "lost_to"].contains(&name) => types::Timestamp::from_ms(ms).to_string(),
+        Some(ms) if ["lost_from", "lost_to"].contains(&name) => {
+            holdfast_types::Timestamp::from_ms(ms).to_string()
+        }
         _ => cell(value),
     }
 }
@@ -98,7 +100,7 @@ fn cell(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::{Override, Proof};
+    use holdfast_api::{Override, Proof};
     use serde_json::json;
 
     #[test]

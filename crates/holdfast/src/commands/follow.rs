@@ -8,11 +8,11 @@ use crate::{
     failure::Failure,
     output::{self, Form, Progress},
 };
-use api::{ClientError, Code, DeployRow, DeployState, EnvStatus, Outcome, Problem, Receipt, routes};
 use futures_util::{Stream, StreamExt as _};
+use holdfast_api::{ClientError, Code, DeployRow, DeployState, EnvStatus, Outcome, Problem, Receipt, routes};
+use holdfast_types::{DeployId, DurationMs, EventId, Name, limits};
 use serde::Serialize;
 use tokio::time::Instant;
-use types::{DeployId, DurationMs, EventId, Name, limits};
 
 /// The result of a write as JSON.
 #[derive(Debug, Serialize)]

@@ -1,7 +1,7 @@
 //! `images`
 
 use crate::{context::Context, failure::Failure, output};
-use api::{NodeImages, routes, whole_mib};
+use holdfast_api::{NodeImages, routes, whole_mib};
 
 /// Lists the images of all nodes, or of one.
 pub async fn run(context: &Context, node: Option<&str>) -> Result<(), Failure> {

@@ -2,9 +2,9 @@
 
 use super::{apply::confirm, follow};
 use crate::{args::YesArgs, context::Context, failure::Failure, output};
-use api::{InstanceRow, RestartRequest, ScaleRequest, routes};
+use holdfast_api::{InstanceRow, RestartRequest, ScaleRequest, routes};
+use holdfast_types::{Name, plan::LOST_AT_RESTART};
 use std::io::IsTerminal as _;
-use types::{Name, plan::LOST_AT_RESTART};
 
 /// Lists instances; stopped ones only if `all` is set.
 pub async fn ps(context: &Context, all: bool) -> Result<(), Failure> {
@@ -22,10 +22,13 @@ pub fn is_present(row: &InstanceRow) -> bool {
 /// Parses `PROCESS=N`.
 pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
     let (process, replicas) = text.split_once('=').ok_or("must be PROCESS=N, as in web=3")?;
-    let process = process.parse().map_err(|error: types::ParseError| error.to_string())?;
+    let process = process.parse().map_err(|error: holdfast_types::ParseError| error.to_string())?;
     let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a number of instances"))?;
-    if replicas > types::limits::REPLICAS {
-        return Err(format!("{replicas} instances are more than the limit of {}", types::limits::REPLICAS));
+    if replicas > holdfast_types::limits::REPLICAS {
+        return Err(format!(
+            "{replicas} instances are more than the limit of {}",
+            holdfast_types::limits::REPLICAS
+        ));
     }
     Ok((process, replicas))
 }

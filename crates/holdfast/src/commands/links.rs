@@ -1,13 +1,13 @@
 //! `nodes links`: the links of the overlay network.
 
 use crate::{context::Context, failure::Failure, output};
-use api::{
+use holdfast_api::{
     Link, NodeRow,
     pagination::{Cell, Column, Listed},
     routes,
 };
+use holdfast_types::{Name, limits};
 use serde::Serialize;
-use types::{Name, limits};
 
 #[derive(Debug, Serialize)]
 struct LinkRow {

@@ -4,17 +4,17 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{Code, EventRow, Outcome, Problem, Subject};
 use clap::{Args, Subcommand};
-use domain::{Envelope, codec};
-use log::wal::{self, OpenError, Report, ScanError};
-use rt::RealDisk;
+use holdfast_api::{Code, EventRow, Outcome, Problem, Subject};
+use holdfast_domain::{Envelope, codec};
+use holdfast_log::wal::{self, OpenError, Report, ScanError};
+use holdfast_rt::RealDisk;
+use holdfast_types::{Epoch, EventId};
 use serde::Serialize;
 use std::{
     io::{BufWriter, ErrorKind, Write as _},
     path::{Path, PathBuf},
 };
-use types::{Epoch, EventId};
 
 /// The location of a log.
 #[derive(Debug, Args)]
@@ -151,7 +151,7 @@ pub fn each_event(
     mut each: impl FnMut(EventId, Epoch, &[u8]),
 ) -> Result<(), Failure> {
     let scanned = wal::scan(&RealDisk, dir, after, |header, events| {
-        if !matches!(header.kind, log::Kind::Batch | log::Kind::Proposal) {
+        if !matches!(header.kind, holdfast_log::Kind::Batch | holdfast_log::Kind::Proposal) {
             return;
         }
         for (place, event) in events.iter().enumerate() {
@@ -217,7 +217,7 @@ fn row(envelope: &Envelope) -> EventRow {
 }
 
 /// The fields of an event, without the tag of its kind and without hashes of secrets.
-fn data(event: &domain::Event) -> serde_json::Value {
+fn data(event: &holdfast_domain::Event) -> serde_json::Value {
     let mut payload = match serde_json::to_value(event).expect("an event is plain data") {
         serde_json::Value::Object(tagged) if tagged.len() == 1 => {
             tagged.into_iter().next().map_or(serde_json::Value::Null, |(_, payload)| payload)
@@ -287,7 +287,7 @@ fn export(dir: &Path, to: &Path, form: Form) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rt::{DiskError, Operation};
+    use holdfast_rt::{DiskError, Operation};
 
     #[test]
     fn what_helps_is_said_for_each_trouble() {

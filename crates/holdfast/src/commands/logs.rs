@@ -9,16 +9,16 @@ use crate::{
     failure::Failure,
     output::{self, Form, ago},
 };
-use api::{ClientError, Code, LogLine, LogList, LogRow, LogStream, LogsQuery, Problem, routes};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream, SelectAll},
 };
+use holdfast_api::{ClientError, Code, LogLine, LogList, LogRow, LogStream, LogsQuery, Problem, routes};
+use holdfast_types::{InstanceId, Name, Timestamp};
 use serde::Serialize;
 use std::time::Duration;
-use types::{InstanceId, Name, Timestamp};
 
 /// Lines shown unless told otherwise.
 const TAIL: u32 = 100;
@@ -422,7 +422,7 @@ mod tests {
     fn row(instance: u128, release: u64, ended: Option<u64>, gone: bool) -> LogRow {
         LogRow {
             instance: InstanceId::from_u128(instance),
-            env: types::EnvId::from_u128(1),
+            env: holdfast_types::EnvId::from_u128(1),
             process: "web".parse().expect("a name"),
             release: Some(release),
             node: None,

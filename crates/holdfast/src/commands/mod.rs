@@ -50,10 +50,10 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::routes;
 use clap::{CommandFactory as _, Subcommand};
+use holdfast_api::routes;
+use holdfast_types::{DurationMs, Name};
 use std::path::PathBuf;
-use types::{DurationMs, Name};
 
 /// Commands of users and scripts.
 #[derive(Debug, Subcommand)]
@@ -211,7 +211,7 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::local(format!("the system gives no event queue: {error}")))?;
-    rt::block_on(&runtime, async {
+    holdfast_rt::block_on(&runtime, async {
         let command = match command {
             Daily::Cluster(verb) => match cluster::run_offline(verb, global.form()).await? {
                 Some(verb) => Daily::Cluster(verb),

@@ -5,7 +5,7 @@
 
 use super::Daily;
 use crate::{context::Context, failure::Failure};
-use api::Code;
+use holdfast_api::Code;
 
 const APPS: &str = "holdfast apps list";
 

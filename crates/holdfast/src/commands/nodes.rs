@@ -7,10 +7,10 @@ use super::{
     write::Executed,
 };
 use crate::{context::Context, failure::Failure, output};
-use api::{JoinTokenRequest, ServerAddress, routes};
 use clap::Subcommand;
+use holdfast_api::{JoinTokenRequest, ServerAddress, routes};
+use holdfast_types::DurationMs;
 use std::net::{IpAddr, SocketAddr};
-use types::DurationMs;
 
 const LOOPBACK_ONLY: &str = "the server listens on loopback only, so other machines cannot join yet: restart it with \
     --listen 0.0.0.0:7070 (the package: set `listen` in /etc/holdfast/up.toml, then systemctl restart holdfast), and \
@@ -83,7 +83,8 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
             context.write(routes::NODE_SETTINGS, &[&node], &placement::settings(changes)).await?
         }
         NodesVerb::Set { node, drain_parallel } => {
-            let settings = api::NodeSettings { drain_parallel: Some(drain_parallel), ..Default::default() };
+            let settings =
+                holdfast_api::NodeSettings { drain_parallel: Some(drain_parallel), ..Default::default() };
             context.write(routes::NODE_SETTINGS, &[&node], &settings).await?
         }
         NodesVerb::Activate { node } => context.write(routes::NODE_ACTIVATE, &[&node], &()).await?,
@@ -101,9 +102,9 @@ async fn print_join_command(context: &Context, mut done: Executed) -> Result<(),
     let Some(secret) = done.receipt.result.secret.as_mut().filter(|_| context.form.is_text()) else {
         return follow::print_receipt(context, done).await;
     };
-    let server = url_for_others(&context.client.server(), edge::own_addresses().first().copied());
+    let server = url_for_others(&context.client.server(), holdfast_edge::own_addresses().first().copied());
     let url = server.as_deref().unwrap_or("https://SERVER:7070");
-    *secret = format!("sudo holdfast join {} --token {secret}", api::shell::quoted(url));
+    *secret = format!("sudo holdfast join {} --token {secret}", holdfast_api::shell::quoted(url));
     follow::print_receipt(context, done).await?;
     output::note(match server {
         Some(_) => "run this on the new machine; the token works once",

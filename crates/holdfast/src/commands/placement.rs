@@ -2,9 +2,9 @@
 
 use super::follow;
 use crate::{context::Context, failure::Failure, output::Progress};
-use api::{Code, NodeSettings, routes};
+use holdfast_api::{Code, NodeSettings, routes};
+use holdfast_types::{LabelValue, Name, ParseError, limits};
 use tokio::time::Instant;
-use types::{LabelValue, Name, ParseError, limits};
 
 /// A label to set, or without a value to remove.
 pub type LabelChange = (Name, Option<LabelValue>);
@@ -13,7 +13,7 @@ pub type LabelChange = (Name, Option<LabelValue>);
 pub fn label_change(text: &str) -> Result<LabelChange, ParseError> {
     match text.strip_suffix('-').filter(|name| !name.contains('=')) {
         Some(name) => Ok((name.parse()?, None)),
-        None => types::parse_label(text).map(|(name, value)| (name, Some(value))),
+        None => holdfast_types::parse_label(text).map(|(name, value)| (name, Some(value))),
     }
 }
 

@@ -2,16 +2,16 @@
 
 use super::follow;
 use crate::{context::Context, failure::Failure, password};
-use api::{Code, RegistryLoginRequest, SecretText, routes};
 use clap::Subcommand;
-use formats::without_line_end;
-use oci::DockerConfig;
-use std::io::{IsTerminal as _, Read as _};
-use std::path::PathBuf;
-use types::{
+use holdfast_api::{Code, RegistryLoginRequest, SecretText, routes};
+use holdfast_formats::without_line_end;
+use holdfast_oci::DockerConfig;
+use holdfast_types::{
     limits,
     registry::{Credential, login_name, registry_name},
 };
+use std::io::{IsTerminal as _, Read as _};
+use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum RegistriesVerb {
@@ -79,7 +79,7 @@ async fn log_in(context: &Context, registry: String, user: Credential) -> Result
 }
 
 async fn import(context: &Context, wanted: Vec<String>, file: DockerConfig) -> Result<(), Failure> {
-    let unusable = |error: oci::DockerConfigError| {
+    let unusable = |error: holdfast_oci::DockerConfigError| {
         Failure::usage(error.to_string(), "holdfast registries login REGISTRY --username NAME")
     };
     if wanted.is_empty() {

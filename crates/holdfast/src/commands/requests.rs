@@ -5,9 +5,9 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{ClientError, Code, Outcome, Problem, RequestState, RequestVerdict, routes};
 use clap::Subcommand;
-use types::RequestId;
+use holdfast_api::{ClientError, Code, Outcome, Problem, RequestState, RequestVerdict, routes};
+use holdfast_types::RequestId;
 
 #[derive(Debug, Subcommand)]
 pub enum RequestsVerb {

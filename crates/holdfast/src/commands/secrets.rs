@@ -7,15 +7,16 @@ use crate::{
     output::{self, Form},
     password,
 };
-use api::{
+use clap::Subcommand;
+use holdfast_api::{
     RevealRequest, SecretText, SecretsChange, SecretsInstance, SecretsRequest, SecretsRollbackRequest,
     SecretsStatus, routes,
 };
-use clap::Subcommand;
-use formats::{
+use holdfast_formats::{
     dotenv::{self, Variable},
     without_line_end,
 };
+use holdfast_types::{SecretKey, limits};
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -24,7 +25,6 @@ use std::{
     path::{Path, PathBuf},
     str::FromStr,
 };
-use types::{SecretKey, limits};
 
 /// The warning about a secret on the command line.
 pub const SEEN: &str =
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn instances_that_end_are_not_behind() {
         let instance = |state: &str, version| SecretsInstance {
-            id: types::InstanceId::from_u128(1),
+            id: holdfast_types::InstanceId::from_u128(1),
             process: "web".parse().expect("a name"),
             node: "one".parse().expect("a name"),
             state: state.to_owned(),

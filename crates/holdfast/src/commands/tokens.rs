@@ -2,9 +2,9 @@
 
 use super::follow;
 use crate::{args::Global, context::Context, failure::Failure, output};
-use api::{TokenRequest, routes};
 use clap::Subcommand;
-use types::{DurationMs, Name, TokenId};
+use holdfast_api::{TokenRequest, routes};
+use holdfast_types::{DurationMs, Name, TokenId};
 
 #[derive(Debug, Subcommand)]
 pub enum TokensVerb {
@@ -15,7 +15,7 @@ pub enum TokensVerb {
         name: Name,
         /// The role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
-        role: api::TokenRole,
+        role: holdfast_api::TokenRole,
         /// The lifetime of the token
         #[arg(long, default_value = "90d", value_name = "DURATION")]
         expires_in: DurationMs,

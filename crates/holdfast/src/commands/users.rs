@@ -10,13 +10,13 @@ use crate::{
     failure::Failure,
     files, output, password,
 };
-use api::{
+use clap::{Args, Subcommand};
+use holdfast_api::{
     ClientError, Code, LoginRequest, Outcome, OwnTokenRequest, PasswordChange, PersonChange, PersonIdentity,
     PersonRequest, Problem, routes,
 };
-use clap::{Args, Subcommand};
-use types::DurationMs;
-use types::{Name, RequestId};
+use holdfast_types::DurationMs;
+use holdfast_types::{Name, RequestId};
 
 #[derive(Debug, Subcommand)]
 pub enum MembersVerb {
@@ -27,7 +27,7 @@ pub enum MembersVerb {
         name: Name,
         /// The role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
-        role: api::TokenRole,
+        role: holdfast_api::TokenRole,
         /// Create the user without a password, to log in only through a linked login provider
         #[arg(long)]
         no_password: bool,
@@ -49,7 +49,7 @@ pub enum MembersVerb {
         name: Name,
         /// The new role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
-        role: Option<api::TokenRole>,
+        role: Option<holdfast_api::TokenRole>,
         /// Prompt for a new password, or read it as one line from standard input
         #[arg(long)]
         password: bool,
@@ -67,7 +67,7 @@ pub struct LoginArgs {
     pub name: Name,
     /// The role of the token [default: the role of the user]
     #[arg(long)]
-    pub role: Option<api::TokenRole>,
+    pub role: Option<holdfast_api::TokenRole>,
     /// The name of the token
     #[arg(long, default_value = "login", value_name = "NAME")]
     pub token_name: Name,

@@ -1,13 +1,13 @@
 //! `version`
 
 use crate::{context::Context, failure::Failure, output};
-use api::routes;
+use holdfast_api::routes;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
 struct Both {
     version: &'static str,
-    server: Option<api::Version>,
+    server: Option<holdfast_api::Version>,
 }
 
 /// Prints the version of this program and of the server. A server that does not answer is no failure.

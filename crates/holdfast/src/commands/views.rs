@@ -5,8 +5,8 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{Code, Outcome, Problem, RebuildAnswer, routes};
 use clap::Subcommand;
+use holdfast_api::{Code, Outcome, Problem, RebuildAnswer, routes};
 
 #[derive(Debug, Subcommand)]
 pub enum ViewsVerb {

@@ -6,8 +6,8 @@ use crate::{
     failure::Failure,
     output::{self, Progress},
 };
-use api::{ClientError, Code, EventsQuery, Problem, routes};
-use types::{DeployId, EventId, limits};
+use holdfast_api::{ClientError, Code, EventsQuery, Problem, routes};
+use holdfast_types::{DeployId, EventId, limits};
 
 /// Waits for what is named.
 pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {

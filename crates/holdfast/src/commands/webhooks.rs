@@ -2,10 +2,10 @@
 
 use super::follow;
 use crate::{context::Context, failure::Failure};
-use api::{WebhookRequest, routes};
 use clap::Subcommand;
-use types::Name;
-use types::NamespacePath;
+use holdfast_api::{WebhookRequest, routes};
+use holdfast_types::Name;
+use holdfast_types::NamespacePath;
 
 #[derive(Debug, Subcommand)]
 pub enum WebhooksVerb {

@@ -1,4 +1,4 @@
-//! Sends a write once and reports its outcome, also if it is interrupted; see [`api::Sending`].
+//! Sends a write once and reports its outcome, also if it is interrupted; see [`holdfast_api::Sending`].
 
 use super::follow;
 use crate::{
@@ -7,16 +7,16 @@ use crate::{
     interrupt,
     output::{self, Form},
 };
-use api::{
+use holdfast_api::{
     Client, ClientError, Code, EventSummary, EventsQuery, Outcome, Problem, Receipt, RequestState,
     ResultBody, Sending, WriteResult,
     operation::{Operation, PathParams},
     routes,
 };
-use rt::Failpoint;
+use holdfast_rt::Failpoint;
+use holdfast_types::{EventId, RequestId, limits};
 use serde::Serialize;
 use tokio::time::Instant;
-use types::{EventId, RequestId, limits};
 
 /// A write that was executed.
 #[derive(Debug)]

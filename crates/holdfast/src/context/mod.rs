@@ -13,17 +13,17 @@ use crate::{
     manifest,
     output::{self, Form},
 };
-use api::{
+use holdfast_api::{
     Client, Code, ServerAddress as Server,
     operation::{List, One, PathParams},
     pagination::Listed,
     routes,
 };
-use rt::{Clock as _, Random as _};
+use holdfast_rt::{Clock as _, Random as _};
+use holdfast_types::{DeployId, DurationMs, Name, RequestId, Timestamp, limits};
 use saved::{Saved, saved_path};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Display, time::Duration};
-use types::{DeployId, DurationMs, Name, RequestId, Timestamp, limits};
 
 /// The default server.
 pub const DEFAULT_SERVER: &str = "http://127.0.0.1:7070";
@@ -313,7 +313,7 @@ pub fn is_known(named: &String, known: &[String]) -> bool {
 
 /// A new request id with the current time.
 pub fn fresh_request_id() -> RequestId {
-    RequestId::from_parts(rt::SystemClock.now(), rt::OsRandom.u128())
+    RequestId::from_parts(holdfast_rt::SystemClock.now(), holdfast_rt::OsRandom.u128())
 }
 
 /// The app of a manifest, which may have errors elsewhere.
@@ -369,7 +369,8 @@ mod tests {
                 ..Global::default()
             };
             let context = Context::compose(&global, saved(), None).expect("composed");
-            let failure = api::Problem::new(Code::Unauthenticated, "the request carries no token").into();
+            let failure =
+                holdfast_api::Problem::new(Code::Unauthenticated, "the request carries no token").into();
             context.explained(failure).problem.detail.clone()
         };
         let both = "https://10.0.0.1:7070,https://elsewhere:7070";

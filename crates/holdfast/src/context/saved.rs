@@ -5,13 +5,13 @@
 
 use super::{DEFAULT_SERVER, is_known, is_same_address, pinned, servers};
 use crate::{args::Global, failure::Failure, files};
+use holdfast_types::Name;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     mem,
     path::{Path, PathBuf},
 };
-use types::Name;
 
 /// The name of the first context.
 const FIRST: &str = "default";

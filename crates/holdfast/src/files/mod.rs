@@ -3,7 +3,7 @@
 pub mod directory;
 pub mod replace;
 
-use rt::RealDisk;
+use holdfast_rt::RealDisk;
 use std::{
     io::{self, Read},
     path::Path,
@@ -18,7 +18,7 @@ pub fn read_to_limit(from: impl Read, max: u64) -> io::Result<Vec<u8>> {
     from.take(max + 1).read_to_end(&mut bytes)?;
     match bytes.len() as u64 > max {
         true => {
-            let why = format!("larger than {}B", types::ByteSize::from_bytes(max));
+            let why = format!("larger than {}B", holdfast_types::ByteSize::from_bytes(max));
             Err(io::Error::new(io::ErrorKind::FileTooLarge, why))
         }
         false => Ok(bytes),
@@ -52,7 +52,7 @@ pub fn read_text(path: &Path, max: u64) -> io::Result<String> {
 pub fn replace_private(path: &Path, text: &str) -> io::Result<()> {
     path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     std::fs::create_dir_all(parent(path))?;
-    rt::replace_file(&RealDisk, path, text.as_bytes()).map_err(|error| match error.source.kind() {
+    holdfast_rt::replace_file(&RealDisk, path, text.as_bytes()).map_err(|error| match error.source.kind() {
         // Written in place it could be lost in a crash.
         io::ErrorKind::ResourceBusy => io::Error::other("it is a mount point: mount its directory instead"),
         _ => error.source,

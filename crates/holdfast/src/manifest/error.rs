@@ -4,8 +4,8 @@
 //! shown unchanged.
 
 use super::spans::Spans;
+use holdfast_types::{limits, manifest::Unsound};
 use std::{fmt, ops::Range};
-use types::{limits, manifest::Unsound};
 
 /// An error in a manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,14 +9,14 @@ mod spans;
 pub use error::ManifestError;
 
 use crate::files::{self, directory};
+use holdfast_types::{
+    limits,
+    manifest::{Manifest, Unsound},
+};
 use spans::Spans;
 use std::{
     io::{self, ErrorKind},
     path::Path,
-};
-use types::{
-    limits,
-    manifest::{Manifest, Unsound},
 };
 
 /// The default manifest.
@@ -77,7 +77,7 @@ pub fn parse(name: &str, text: &str) -> Result<Manifest, ManifestError> {
     manifest.check().map_err(refused)?;
     // The path of an OCI layout is made absolute only later.
     if let Err(error) =
-        absolute_reference(&manifest.image.reference, Path::new("/")).parse::<oci::Reference>()
+        absolute_reference(&manifest.image.reference, Path::new("/")).parse::<holdfast_oci::Reference>()
     {
         return Err(refused(Unsound { path: "image.ref".to_owned(), problem: error.why.to_owned() }));
     }

@@ -43,7 +43,10 @@ fn the_manifest_of_the_documentation_is_taken() {
     let manifest = parse("holdfast.toml", GOOD).expect("good");
     assert_eq!(manifest.app.as_str(), "shop");
     assert_eq!(manifest.processes.len(), 1);
-    assert_eq!(manifest.routes[0].host.as_ref().map(types::HostPattern::as_str), Some("shop.example"));
+    assert_eq!(
+        manifest.routes[0].host.as_ref().map(holdfast_types::HostPattern::as_str),
+        Some("shop.example")
+    );
 }
 
 #[test]
@@ -403,7 +406,7 @@ fn volumes_are_checked_each_at_its_place() {
     };
     let manifest =
         with("'db'\npath = \"/var/lib/db-wal", "'web'\npath = \"/var/lib/db").expect("another process");
-    assert!(!types::manifest::first::fits(&manifest));
+    assert!(!holdfast_types::manifest::first::fits(&manifest));
     with("db-wal", "db2").expect("a path beside another");
     let wal = "\"/var/lib/db-wal\"";
     for (from, to, expected) in [

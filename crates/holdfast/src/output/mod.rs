@@ -4,7 +4,8 @@
 
 mod terminal;
 
-use api::pagination::{Cell, Listed};
+use holdfast_api::pagination::{Cell, Listed};
+use holdfast_types::{DurationMs, Timestamp};
 use serde::Serialize;
 use std::{
     borrow::Cow,
@@ -12,7 +13,6 @@ use std::{
     time::Duration,
 };
 use terminal::{Colours, Sanitizer, is_control};
-use types::{DurationMs, Timestamp};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -270,7 +270,7 @@ pub fn span(span: DurationMs) -> String {
     }
 }
 
-/// The time since `at`, for people. Both times are of one clock: compare times from a server with [`api::Client::time`].
+/// The time since `at`, for people. Both times are of one clock: compare times from a server with [`holdfast_api::Client::time`].
 pub fn ago(at: Timestamp, now: Timestamp) -> String {
     let text = humantime::format_duration(Duration::from_secs(now.since(at).as_ms() / 1000)).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")

@@ -2,12 +2,12 @@
 
 use crate::{failure::Failure, files};
 use clap::Args;
-use server::acme::{Acme, Config, ExternalAccount, LETS_ENCRYPT};
+use holdfast_server::acme::{Acme, Config, ExternalAccount, LETS_ENCRYPT};
+use holdfast_types::limits;
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
 };
-use types::limits;
 
 /// Which CA is asked for certificates, and how.
 #[derive(Clone, Debug, Args)]

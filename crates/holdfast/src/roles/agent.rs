@@ -7,13 +7,13 @@ use super::{
     process, sd_notify,
 };
 use crate::{args::Global, failure::Failure};
-use agent::{Agent, Config};
 use clap::Args;
-use std::{net::SocketAddr, sync::Arc};
-use types::{
+use holdfast_agent::{Agent, Config};
+use holdfast_types::{
     ByteSize, MilliCpu,
     plan::{Capacity, NodeRole},
 };
+use std::{net::SocketAddr, sync::Arc};
 
 #[derive(Clone, Debug, Args)]
 pub struct AgentArgs {
@@ -45,7 +45,7 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     let new = NewNode {
         instance_range: args.instances.instance_range,
         roles: vec![NodeRole::Agent],
-        capacity: capacity.unwrap_or_else(agent::capacity),
+        capacity: capacity.unwrap_or_else(holdfast_agent::capacity),
     };
     let (identity, client) = args.node.connect(&global, &data_dir, new).await?;
     let has_overlay = args.overlay.is_wanted(&args.instances.edges, &data_dir);
@@ -62,14 +62,14 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         logs_to: args.instances.logs_to,
         program: Some(process::EXECUTABLE.into()),
     };
-    let agent = Agent::start(config, Arc::new(rt::RealDisk), client.clone()).await;
+    let agent = Agent::start(config, Arc::new(holdfast_rt::RealDisk), client.clone()).await;
     let agent = agent.map_err(|error| Failure::cannot_start(process::whole(&error), None))?;
     // Before instances start, so that none sends to another host unencrypted.
     if has_overlay {
         let role = (identity.node, NodeRole::Agent);
         args.overlay.start(role, &data_dir, client, agent.silent_hosts(), shutdown.clone()).await;
     } else {
-        rt::spawn(shutdown.clone().run_until_cancelled_owned(overlay::report_outside(client)));
+        holdfast_rt::spawn(shutdown.clone().run_until_cancelled_owned(overlay::report_outside(client)));
     }
     tracing::info!(node = %identity.node, "the agent is running");
     sd_notify::ready("running; instances keep running when this service stops");
@@ -91,7 +91,7 @@ fn capacity(args: &AgentArgs) -> Result<Option<Capacity>, Failure> {
     if args.memory.is_none() && args.cpu.is_none() {
         return Ok(None);
     }
-    let found = agent::capacity();
+    let found = holdfast_agent::capacity();
     let cpu = match args.cpu {
         None => found.cpu,
         Some(cores) => MilliCpu::from_cores(cores)

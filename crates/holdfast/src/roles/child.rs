@@ -9,13 +9,13 @@ use super::{
     sd_notify,
 };
 use crate::failure::Failure;
+use holdfast_types::limits;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{ffi::OsString, io, net::SocketAddr, process::ExitStatus, time::Duration};
 use tokio::{
     process::{Child, Command},
     time::Instant,
 };
-use types::limits;
 
 /// The command line of a role.
 #[derive(Clone, Debug)]

@@ -7,11 +7,11 @@ use super::{
     process, sd_notify,
 };
 use crate::{args::Global, failure::Failure};
-use api::ServerAddress;
 use clap::Args;
-use edge::{Config, Edge, StartError};
+use holdfast_api::ServerAddress;
+use holdfast_edge::{Config, Edge, StartError};
+use holdfast_types::plan::{Capacity, NodeRole};
 use std::{collections::BTreeSet, io::ErrorKind, sync::Arc};
-use types::plan::{Capacity, NodeRole};
 
 #[derive(Clone, Debug, Args)]
 pub struct EdgeArgs {
@@ -42,10 +42,12 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
         servers: server_ports(&identity.server, &client.learned().borrow()),
         ..Config::new(data_dir.clone())
     };
-    let edge = Edge::start(config, Arc::new(rt::RealDisk), Some(client.clone()))
+    let edge = Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(client.clone()))
         .map_err(|error| start_failure(&error))?;
     let role = (identity.node, NodeRole::Edge);
-    args.overlay.start(role, &data_dir, client, agent::SilentHosts::default(), shutdown.clone()).await;
+    args.overlay
+        .start(role, &data_dir, client, holdfast_agent::SilentHosts::default(), shutdown.clone())
+        .await;
     tracing::info!(node = %identity.node, tls = %args.routing.tls_listen, "the edge is running");
     sd_notify::ready("serving");
     edge.run(shutdown).await;

@@ -11,8 +11,13 @@ use crate::{
     failure::Failure,
     files,
 };
-use api::{ClientError, EnrolRequest, Enrolled, Fingerprint, NodeClient, ServerAddress};
 use clap::Args;
+use holdfast_api::{ClientError, EnrolRequest, Enrolled, Fingerprint, NodeClient, ServerAddress};
+use holdfast_types::{
+    Labels, Name, NodeId, limits,
+    network::IpPrefix,
+    plan::{Capacity, NodeRole},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -22,11 +27,6 @@ use std::{
     sync::Arc,
 };
 use tokio::{sync::watch, time::Instant};
-use types::{
-    Labels, Name, NodeId, limits,
-    network::IpPrefix,
-    plan::{Capacity, NodeRole},
-};
 
 /// The file with the announced servers, one per line below the node's id: after the machine has joined another cluster
 /// they must not get its credential.
@@ -82,7 +82,7 @@ pub fn host_networks(instance_range: Option<ipnet::Ipv4Net>) -> BTreeMap<IpPrefi
     let own = |range: ipnet::Ipv4Net| {
         (IpPrefix::v4(range.network(), range.prefix_len()), "--instance-range".into())
     };
-    agent::host_networks().into_iter().chain(instance_range.map(own)).collect()
+    holdfast_agent::host_networks().into_iter().chain(instance_range.map(own)).collect()
 }
 
 impl NodeArgs {
@@ -180,7 +180,7 @@ impl Identity {
         let (text, node) = (std::fs::read_to_string(&path).unwrap_or_default(), self.node.to_string());
         let stored = text.split_once('\n').filter(|(of, _)| *of == node).map_or("", |(_, servers)| servers);
         let client = client.knowing(&stored.lines().map(str::to_owned).collect::<Vec<_>>());
-        rt::spawn(store_servers(client.clone(), client.learned(), (path, node)));
+        holdfast_rt::spawn(store_servers(client.clone(), client.learned(), (path, node)));
         Ok(client)
     }
 }
@@ -198,7 +198,7 @@ async fn store_servers(
                 changed.expect("the client lives here");
                 let text = format!("{node}\n{}\n", announced.borrow_and_update().join("\n"));
                 let to = path.clone();
-                let written = rt::blocking(move || files::replace_private(&to, &text)).await;
+                let written = holdfast_rt::blocking(move || files::replace_private(&to, &text)).await;
                 if let Ok(Err(error)) = written {
                     tracing::warn!(%error, "the addresses of the other servers are not stored");
                 }

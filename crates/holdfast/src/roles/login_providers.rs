@@ -4,18 +4,18 @@
 
 use super::process::whole;
 use crate::{failure::Failure, files};
-use serde::Deserialize;
-use server::{
+use holdfast_server::{
     Secret,
     providers::{Provider, Settings},
 };
+use holdfast_types::{Name, limits};
+use serde::Deserialize;
 use std::{
     fs,
     net::SocketAddr,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
-use types::{Name, limits};
 
 /// Permissions of other users, which a file with a secret must not have.
 const OTHERS: u32 = 0o077;

@@ -9,14 +9,14 @@ use super::{
 };
 use crate::{args::Cli, failure::Failure};
 use clap::{ArgMatches, CommandFactory as _, parser::ValueSource};
-use rt::{Disk as _, DiskLock, RealDisk};
+use holdfast_rt::{Disk as _, DiskLock, RealDisk};
+use holdfast_types::{limits, plan::NodeRole};
 use std::{
     ffi::OsString,
     io::ErrorKind,
     net::SocketAddr,
     path::{Path, PathBuf},
 };
-use types::{limits, plan::NodeRole};
 
 /// The identity of the node.
 pub const IDENTITY_FILE: &str = "node.toml";
@@ -46,7 +46,7 @@ impl Machine {
         start: impl AsyncFnOnce(&mut Vec<Supervised>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         // One thread: a child gets its parent-death signal when the thread that started it ends.
-        rt::block_on(&process::single_thread()?, async {
+        holdfast_rt::block_on(&process::single_thread()?, async {
             let shutdown = process::shutdown_signal()?;
             let _lock = lock(&self.data_dir, command)?;
             let mut children = Vec::new();
@@ -77,7 +77,7 @@ impl Machine {
         if !self.roles.contains(&NodeRole::Agent) {
             return Ok(());
         }
-        ::agent::preflight(&self.data_dir.join("agent"))
+        holdfast_agent::preflight(&self.data_dir.join("agent"))
             .map_err(|error| Failure::cannot_start(process::whole(&error), None))
     }
 

@@ -71,14 +71,14 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         Role::Join(args) => join::run(*args, &global, command_line),
         Role::Server(args) => {
             let runtime = process::runtime()?;
-            let ended = rt::block_on(&runtime, server::run(args));
+            let ended = holdfast_rt::block_on(&runtime, server::run(args));
             // Dropping it would wait for every blocking thread, also for that of a planner which hangs.
-            runtime.shutdown_timeout(types::limits::SERVER_DRAIN.into());
+            runtime.shutdown_timeout(holdfast_types::limits::SERVER_DRAIN.into());
             ended
         }
-        Role::Agent(args) => rt::block_on(&process::runtime()?, agent::run(args, global)),
-        Role::Edge(args) => rt::block_on(&process::edge_runtime()?, edge::run(args, global)),
-        Role::Resolver { directory } => helper(::agent::resolve(&directory)),
-        Role::Relay { directory } => helper(::agent::relay(&directory)),
+        Role::Agent(args) => holdfast_rt::block_on(&process::runtime()?, agent::run(args, global)),
+        Role::Edge(args) => holdfast_rt::block_on(&process::edge_runtime()?, edge::run(args, global)),
+        Role::Resolver { directory } => helper(holdfast_agent::resolve(&directory)),
+        Role::Relay { directory } => helper(holdfast_agent::relay(&directory)),
     }
 }

@@ -3,20 +3,20 @@
 use super::acme::AcmeArgs;
 use crate::{commands::BackupKeyArgs, failure::Failure};
 use clap::Args;
-use egress::{Network, Policy};
+use holdfast_egress::{Network, Policy};
+use holdfast_oci::{DockerConfig, Registries, Settings};
+use holdfast_server::encryption::Source;
+use holdfast_types::{
+    ByteSize, DurationMs, HostName, PortRange, limits,
+    network::{IpPrefix, Ranges},
+};
 use ipnet::Ipv4Net;
-use oci::{DockerConfig, Registries, Settings};
-use server::encryption::Source;
 use std::{
     fmt,
     net::{IpAddr, Ipv6Addr, SocketAddr},
     num::NonZeroUsize,
     path::PathBuf,
     str::FromStr,
-};
-use types::{
-    ByteSize, DurationMs, HostName, PortRange, limits,
-    network::{IpPrefix, Ranges},
 };
 
 /// Options of every role.
@@ -219,7 +219,7 @@ pub struct InstancesArgs {
     /// Send the logs of instances to syslog+tcp://HOST:PORT, syslog+tls://HOST:PORT, otlp+http://HOST:PORT or
     /// otlp+https://HOST:PORT; can be repeated
     #[arg(long, env = "HOLDFAST_LOGS_TO", value_name = "URL", value_delimiter = ',')]
-    pub logs_to: Vec<agent::Receiver>,
+    pub logs_to: Vec<holdfast_agent::Receiver>,
 }
 
 /// The addresses of an edge in DNS. `up` has this flag among those of its server, and passes it to both.
@@ -242,7 +242,7 @@ pub struct RoutingArgs {
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:80")]
     pub http_listen: SocketAddr,
     /// The maximum of open connections of clients
-    #[arg(long, value_name = "COUNT", default_value_t = types::limits::EDGE_CONNECTIONS as u32, value_parser = clap::value_parser!(u32).range(1..=4_000_000))]
+    #[arg(long, value_name = "COUNT", default_value_t = holdfast_types::limits::EDGE_CONNECTIONS as u32, value_parser = clap::value_parser!(u32).range(1..=4_000_000))]
     pub max_connections: u32,
     /// The address that routes with a port of their own listen on
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]

@@ -1,15 +1,15 @@
 //! The overlay network as a part of the roles `agent` and `edge`.
 
-use agent::{Overlay, OverlayConfig, SilentHosts};
-use api::{NodeClient, OverlayReport};
 use clap::Args;
+use holdfast_agent::{Overlay, OverlayConfig, SilentHosts};
+use holdfast_api::{NodeClient, OverlayReport};
+use holdfast_types::{NodeId, limits, plan::NodeRole};
 use std::{
     net::{IpAddr, Ipv6Addr, SocketAddr},
     path::Path,
     sync::Arc,
 };
 use tokio_util::sync::CancellationToken;
-use types::{NodeId, limits, plan::NodeRole};
 
 /// Options of the overlay network.
 #[derive(Clone, Debug, Args)]
@@ -69,6 +69,6 @@ impl OverlayArgs {
         let advertise = self.advertise.map(|(ip, named)| SocketAddr::new(ip, named.unwrap_or(port)));
         let directory = data_dir.join(DIRECTORY);
         let config = OverlayConfig { directory, node, role, port, advertise, silent_hosts };
-        rt::spawn(Overlay::start(config, client).await.run(shutdown));
+        holdfast_rt::spawn(Overlay::start(config, client).await.run(shutdown));
     }
 }

@@ -34,7 +34,7 @@ pub fn hand_over(server: &str, token: &str, data_dir: &Path) {
         tracing::warn!("the owner token was neither printed nor saved; it is shown again at the next start");
         return;
     }
-    if let Err(error) = server::Server::owner_taken(data_dir) {
+    if let Err(error) = holdfast_server::Server::owner_taken(data_dir) {
         tracing::warn!(%error, "the server's copy of the owner token cannot be deleted; it is shown again");
     }
 }

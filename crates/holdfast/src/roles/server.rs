@@ -9,8 +9,8 @@ use super::{
 };
 use crate::{commands, context::DEFAULT_ORG, failure::Failure};
 use clap::Args;
-use log::wal::OpenError;
-use server::{
+use holdfast_log::wal::OpenError;
+use holdfast_server::{
     Config, Server, ServerError, backups::Settings, cluster::OpenError as LogError,
     webhooks::Settings as WebhookSettings,
 };
@@ -47,12 +47,12 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
         providers,
         master_key: control.master_key.source(),
         route_ports: control.route_ports,
-        ranges: types::network::Ranges { ipv4: control.ipv4_range, ipv6: control.ipv6_range },
+        ranges: holdfast_types::network::Ranges { ipv4: control.ipv4_range, ipv6: control.ipv6_range },
         webhooks: WebhookSettings { allow: control.webhook_allow, again: control.webhook_again },
         acme: control.acme.client()?,
         egress: control.egress.policy(),
         registries: control.egress.registries()?,
-        console: Some(console::router),
+        console: Some(holdfast_console::router),
     };
     let server = match Server::start_unless(config, shutdown.clone()).await {
         Ok(server) => server,

@@ -26,14 +26,14 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::{Client, JoinTokenRequest, routes};
 use clap::{ArgMatches, Args};
-use std::{net::SocketAddr, time::Duration};
-use tokio::time::Instant;
-use types::{
+use holdfast_api::{Client, JoinTokenRequest, routes};
+use holdfast_types::{
     DurationMs, Name, limits,
     plan::{Capacity, NodeRole},
 };
+use std::{net::SocketAddr, time::Duration};
+use tokio::time::Instant;
 
 /// The file in which the server keeps the first owner's token until it was handed over.
 const OWNER_FILE: &str = "owner-token";
@@ -99,7 +99,7 @@ struct Up {
 impl Up {
     /// The URL of the server, with its fingerprint if it speaks TLS and has one already.
     fn url(&self) -> String {
-        server::address_of(&self.machine.data_dir, self.args.listen)
+        holdfast_server::address_of(&self.machine.data_dir, self.args.listen)
     }
 
     /// Starts and supervises all children. The server is always the first of them.
@@ -210,7 +210,7 @@ impl Up {
             false => NewNode {
                 instance_range: self.args.instances.instance_range,
                 roles: vec![NodeRole::Agent, NodeRole::Edge],
-                capacity: ::agent::capacity(),
+                capacity: holdfast_agent::capacity(),
             },
         };
         Identity::enrol(&self.url(), &secret, self.args.name.clone(), new, &self.machine.identity())

@@ -1,7 +1,7 @@
 //! `psql` reaches PostgreSQL by its name, through a `tls` route.
 
-use crate::SOON;
-use demo::{Outcome, Platform, image::run, wait_for};
+use crate::apps::SOON;
+use holdfast_testkit::{Outcome, Platform, image::run, wait_for};
 use std::{path::Path, process::Command};
 
 const APPS: [&str; 2] = ["orders", "users"];

@@ -1,6 +1,6 @@
 //! Images of real servers, made the way that their own container guides describe, and how to tell that they answer.
 
-use demo::Debian;
+use holdfast_testkit::Debian;
 
 /// One server.
 pub struct Recipe {

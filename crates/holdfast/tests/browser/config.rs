@@ -1,11 +1,11 @@
 //! Configuration in the console: two users take a change from draft to release, open pages update, and a third user
 //! reads its history; a release is rolled out in stages.
 
-use crate::{
+use crate::browser::{
     driver::{At, Browser},
     reading::{accessible, made, picture},
 };
-use demo::Platform;
+use holdfast_testkit::Platform;
 use std::{io::Write as _, path::Path, process::Stdio};
 
 const PASSWORD: &str = "correct horse battery";

@@ -1,11 +1,11 @@
 //! Deletions from the page: confirmed with the name, gone stale, and abandoned at each step. The log says
 //! that each was executed once, or never.
 
-use crate::{
+use crate::browser::{
     driver::{At, Browser},
     reading::{accessible, owner, picture},
 };
-use demo::{
+use holdfast_testkit::{
     Authority, Cli, Manifest, Platform, free_ports,
     image::{Behaviour, Recipe, build},
     wait_for,

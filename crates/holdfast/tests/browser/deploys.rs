@@ -1,10 +1,10 @@
 //! A deploy of real instances, watched while it goes on, and what can be done about it.
 
-use crate::{
+use crate::browser::{
     driver::{At, Browser, SOON},
     reading::{accessible, owner, picture},
 };
-use demo::{
+use holdfast_testkit::{
     Authority, Manifest, Platform,
     image::{Behaviour, Recipe, build},
     wait_for,
@@ -25,7 +25,7 @@ fn a_deploy_is_watched_live_and_rolled_back_from_the_page() {
     platform.start().expect("server, agent and edge");
     let image = |version: &str| format!("oci:{}:{version}", layout.display());
     let manifest = Manifest { image: &image("v1"), host: HOST, tcp: platform.tcp_port(), replicas: 2 };
-    platform.apply(&manifest.text()).and_then(demo::Cli::executed).expect("version 1");
+    platform.apply(&manifest.text()).and_then(holdfast_testkit::Cli::executed).expect("version 1");
     let (url, browser) = (platform.url(), Browser::start(&At::here()));
     browser.log_in(&url, &owner(&platform));
     browser.go(&format!("{url}/apps/demo/prod"));

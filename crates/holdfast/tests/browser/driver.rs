@@ -2,7 +2,7 @@
 //!
 //! A client crate would bring an HTTP stack of its own; this is a dozen calls with one JSON body each.
 
-use demo::{Process, wait_for};
+use holdfast_testkit::{Process, wait_for};
 use serde_json::{Value, json};
 use std::{
     io::{self, Read, Write},
@@ -337,7 +337,7 @@ impl Browser {
         }
         let is_browser = |pid: &u32| name(*pid).starts_with("chromium");
         assert!(all.iter().any(is_browser), "the browser itself is among them");
-        all.iter().for_each(|pid| demo::kill(*pid, 9));
+        all.iter().for_each(|pid| holdfast_testkit::kill(*pid, 9));
         wait_for("its end", SOON, || (!all.iter().any(is_browser)).then_some(())).expect("it is gone");
     }
 

@@ -1,12 +1,12 @@
 //! Guarded acts in a cluster of three real servers that wait for an operator: explained, confirmed,
 //! gone stale, and abandoned at each step.
 
-use crate::{
+use crate::browser::{
     driver::{At, Browser, SOON},
     reading::{accessible, picture},
-    scene::{Cluster, NAMES},
 };
-use demo::wait_for;
+use holdfast_testkit::cluster::{Cluster, NAMES};
+use holdfast_testkit::wait_for;
 use std::{net::TcpStream, sync::Arc, time::Duration};
 
 const URL: &str = "http://127.0.0.1:7070";

@@ -1,11 +1,11 @@
 //! Logging in by way of a real OpenID provider, `oidc-provider`, which `make setup` brings. It is reached as
 //! `localhost` and the server as `127.0.0.1`: to a browser these are two sites, as they are for people.
 
-use crate::{
+use crate::browser::{
     driver::{At, Browser, SOON},
     reading::{accessible, owner, picture},
 };
-use demo::{Platform, Process, free_ports, get_plain, wait_for};
+use holdfast_testkit::{Platform, Process, free_ports, get_plain, wait_for};
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command, time::Duration};
 
 const SECRET: &str = "the secret of this client";
@@ -40,7 +40,7 @@ impl Scene {
     }
 
     fn cli(&self, words: &[&str]) -> String {
-        let done = self.platform.cli(words).and_then(demo::Cli::executed);
+        let done = self.platform.cli(words).and_then(holdfast_testkit::Cli::executed);
         done.unwrap_or_else(|error| panic!("{words:?}: {error}")).stdout
     }
 }
@@ -123,7 +123,7 @@ fn a_member_logs_in_by_way_of_a_real_provider_once_it_is_linked() {
 fn without_provider(scene: &mut Scene, browser: &Browser, url: &str) {
     scene.provider.take().expect("it ran until now").kill_hard();
     // Started anew, the server knows nothing of the provider and starts all the same.
-    scene.platform.kill_hard(demo::Role::Server);
+    scene.platform.kill_hard(holdfast_testkit::Role::Server);
     scene.platform.start_server().expect("a server without its provider");
     browser.go(&format!("{url}/login"));
     browser.click("#providers a");

@@ -1,7 +1,7 @@
 //! Reading: logging in, every page, without a script, with keys alone, and when the server is gone.
 
-use crate::driver::{At, Browser, SOON};
-use demo::{Platform, Role, wait_for};
+use crate::browser::driver::{At, Browser, SOON};
+use holdfast_testkit::{Platform, Role, wait_for};
 use serde_json::Value;
 use std::{
     path::{Path, PathBuf},
@@ -56,7 +56,7 @@ pub fn owner(platform: &Platform) -> String {
 /// The secret of a new token.
 pub fn made(platform: &Platform, name: &str, role: &str, life: &str) -> String {
     let said = platform.cli(&["tokens", "create", name, "--role", role, "--expires-in", life, "--json"]);
-    let said = said.and_then(demo::Cli::executed).and_then(|said| said.json()).expect("a token");
+    let said = said.and_then(holdfast_testkit::Cli::executed).and_then(|said| said.json()).expect("a token");
     said["result"]["secret"].as_str().expect("a secret").to_owned()
 }
 
@@ -193,14 +193,14 @@ fn a_server_that_is_gone_is_said_and_so_is_a_session_that_ended() {
     assert!(reads.iter().all(|said| said == "true"), "not in a visitor's name: {reads:?}");
     // Stopped, not dead: the connection stays and nothing comes.
     let pid = scene.platform.process(Role::Server).expect("it runs").pid();
-    demo::kill(pid, libc::SIGSTOP);
+    holdfast_testkit::kill(pid, libc::SIGSTOP);
     let since = Instant::now();
     wait_for("the silence to be said", Duration::from_secs(60), || {
         browser.text("#lost").contains("No answer from the server since").then_some(())
     })
     .expect("a banner");
     eprintln!("silence was said after {:?}", since.elapsed());
-    demo::kill(pid, libc::SIGCONT);
+    holdfast_testkit::kill(pid, libc::SIGCONT);
     wait_for("the banner to go", SOON, || browser.text("#lost").is_empty().then_some(())).expect("it goes");
     browser.reads("The server is reachable again.");
     // Dead: said at once, and what was there stays readable.

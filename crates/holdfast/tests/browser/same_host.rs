@@ -1,11 +1,11 @@
 //! A logged-in browser visits a developer's app on the host name of the console and on a sibling name, by each mode of
 //! route. The app is HAProxy, which answers with all headers that it has received.
 
-use crate::{
+use crate::browser::{
     driver::{At, Browser, SOON},
     reading::{made, owner},
 };
-use demo::{Authority, Cli, Platform, Programs, Role, wait_for};
+use holdfast_testkit::{Authority, Cli, Platform, Programs, Role, wait_for};
 use std::{fs, path::Path, process::Command};
 
 const CONSOLE: &str = "console.corp.test";

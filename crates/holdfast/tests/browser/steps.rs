@@ -1,11 +1,11 @@
 //! The steps of a change that are taken from its page, one after the other, and the way back to an older release.
 //! The page says what came of each, and so does the log.
 
-use crate::{config::Scene, driver::Browser, reading::accessible};
-use demo::Cli;
+use crate::browser::{config::Scene, driver::Browser, reading::accessible};
+use holdfast_testkit::Cli;
+use holdfast_types::Timestamp;
 use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use types::Timestamp;
 
 /// A namespace with one value, and a member who looks at a change of it that waits for an approval.
 fn reviewed() -> (Scene, Browser) {

@@ -1,7 +1,7 @@
 //! The page of a server that others reach.
 
-use crate::driver::{At, Browser, SOON};
-use demo::{Process, free_ports, wait_for};
+use crate::browser::driver::{At, Browser, SOON};
+use holdfast_testkit::{Process, free_ports, wait_for};
 use std::{path::Path, process::Command};
 
 /// The program on this machine, with nothing of the caller's own Holdfast.

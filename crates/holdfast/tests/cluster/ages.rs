@@ -1,13 +1,11 @@
 //! How old a read is, at members that stood still or were killed while others wrote: everything that was acknowledged
 //! before that must be in it.
 
-use crate::{
-    ledger::{Told, Writers},
-    net::Host,
-    scene::{Cluster, SOON},
-    wire::{self, Answer, Call, Lost},
-};
-use demo::wait_for;
+use holdfast_testkit::cluster::ledger::{Told, Writers};
+use holdfast_testkit::cluster::wire::{self, Answer, Call, Lost};
+use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::net::Host;
+use holdfast_testkit::wait_for;
 use std::{
     thread::JoinHandle,
     time::{Duration, Instant},

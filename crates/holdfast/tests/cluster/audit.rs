@@ -1,15 +1,13 @@
 //! The audit log of three members: each attempt is recorded once, whichever member is killed, and tampering is
 //! detected.
 
-use crate::{
-    disk::Disk,
-    scene::{ANSWER, Cluster, NAMES, SOON},
-    wire::{Answer, Call, Lost},
-};
-use demo::wait_for;
-use rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use crate::cluster::disk::Disk;
+use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_testkit::cluster::wire::{Answer, Call, Lost};
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::wait_for;
+use holdfast_types::RequestId;
 use serde_json::{Value, json};
-use types::RequestId;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -64,7 +62,7 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     assert!((400..500).contains(&answer.status), "{answer:?}");
     let headers = [("idempotency-key", denied.as_str()), ("authorization", "Bearer hf_guessed")];
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&token()) };
-    let answer = crate::wire::call(cluster.host(2), &call, ANSWER).expect("an answer");
+    let answer = holdfast_testkit::cluster::wire::call(cluster.host(2), &call, ANSWER).expect("an answer");
     assert_eq!(answer.status, 401, "{answer:?}");
 
     // Explained at member 2, which shuts down cleanly before the confirmation.

@@ -1,14 +1,11 @@
 //! Members that elect their leader: `failover = automatic`.
 
-use crate::{
-    followed::Followed,
-    ledger::{Told, Writers, write},
-    net::Way,
-    reviews::Review,
-    scene::{ANSWER, Cluster, Made, NAMES, SOON, STEADY},
-    wire::Call,
-};
-use demo::wait_for;
+use crate::cluster::{followed::Followed, reviews::Review};
+use holdfast_testkit::cluster::ledger::{Told, Writers, write};
+use holdfast_testkit::cluster::wire::Call;
+use holdfast_testkit::cluster::{ANSWER, Cluster, Made, NAMES, SOON, STEADY};
+use holdfast_testkit::net::Way;
+use holdfast_testkit::wait_for;
 use std::time::{Duration, Instant, SystemTime};
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -73,9 +70,9 @@ fn reads_are_labelled(cluster: &Cluster, leader: usize, follower: usize) {
     let wrong = read(follower, "/v1/tokens?consistency=eventual");
     assert_eq!(wrong.status, 400, "{wrong:?}");
 
-    let id = crate::ledger::fresh().to_string();
+    let id = holdfast_testkit::cluster::ledger::fresh().to_string();
     let headers = [("idempotency-key", id.as_str()), ("holdfast-forward", "redirect")];
-    let body = crate::ledger::token();
+    let body = holdfast_testkit::cluster::ledger::token();
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&body) };
     let sent_on = cluster.call(follower, &call, ANSWER).expect("an answer");
     let there = format!("{}/v1/tokens", cluster.api(leader));

@@ -1,10 +1,8 @@
 //! Backups that servers make by themselves, when the one that makes them is gone.
 
-use crate::{
-    ledger::{Told, Writers, write},
-    scene::{Cluster, Made, NAMES, SOON},
-};
-use demo::wait_for;
+use holdfast_testkit::cluster::ledger::{Told, Writers, write};
+use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
+use holdfast_testkit::wait_for;
 use serde_json::Value;
 use std::{
     fs,

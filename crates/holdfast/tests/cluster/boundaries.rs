@@ -1,19 +1,17 @@
 //! Members killed at each boundary of a change of authority, by themselves and on the very instruction:
-//! see `rt::Failpoint`. The failure model says what each may leave; every act has words of its own, which
+//! see `holdfast_rt::Failpoint`. The failure model says what each may leave; every act has words of its own, which
 //! stand in the epoch that it opened, so that afterwards the logs themselves say what came of it.
 
-use crate::{
-    damage::REPAIR,
-    ledger::{Ledger, Told, Writers, write},
-    net::Way,
-    scene::{ANSWER, Cluster, NAMES, SOON},
-    wire::{self, Answer, Call, Lost},
-};
-use demo::wait_for;
-use rt::Failpoint::{self, *};
+use crate::cluster::damage::REPAIR;
+use holdfast_rt::Failpoint::{self, *};
+use holdfast_testkit::cluster::ledger::{Ledger, Told, Writers, write};
+use holdfast_testkit::cluster::wire::{self, Answer, Call, Lost};
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::net::Way;
+use holdfast_testkit::wait_for;
+use holdfast_types::EventId;
 use serde_json::{Value, json};
 use std::thread::JoinHandle;
-use types::EventId;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -426,12 +424,21 @@ struct Asked {
 /// The epochs in a member's log, and what each says of why it was opened.
 fn epochs(cluster: &Cluster, at: usize) -> Vec<(u64, String)> {
     let mut epochs = Vec::new();
-    log::wal::scan(&rt::RealDisk, &cluster.data(at).join("log"), EventId::ZERO, |header, parts| {
-        if header.kind == log::Kind::Epoch {
-            let why = parts.first().and_then(log::wal::read_epoch).map(|(_, why)| why).unwrap_or_default();
-            epochs.push((header.epoch.get(), String::from_utf8_lossy(&why).into_owned()));
-        }
-    })
+    holdfast_log::wal::scan(
+        &holdfast_rt::RealDisk,
+        &cluster.data(at).join("log"),
+        EventId::ZERO,
+        |header, parts| {
+            if header.kind == holdfast_log::Kind::Epoch {
+                let why = parts
+                    .first()
+                    .and_then(holdfast_log::wal::read_epoch)
+                    .map(|(_, why)| why)
+                    .unwrap_or_default();
+                epochs.push((header.epoch.get(), String::from_utf8_lossy(&why).into_owned()));
+            }
+        },
+    )
     .expect("the log reads");
     epochs
 }
@@ -488,7 +495,7 @@ fn fm_p5_a_voter_killed_as_its_promise_is_asked_leaves_the_authority_as_it_was()
 /// How an act ended, each time it was tried, in a member's journal.
 fn journal(cluster: &Cluster, at: usize, why: &str) -> Vec<String> {
     let mut ended = Vec::new();
-    server::Journal::read(&rt::RealDisk, cluster.data(at), |entry| {
+    holdfast_server::Journal::read(&holdfast_rt::RealDisk, cluster.data(at), |entry| {
         if serde_json::to_string(&entry.request).expect("plain data").contains(why) {
             ended.push(entry.ended.as_str().to_owned());
         }

@@ -1,12 +1,12 @@
 //! Clocks of servers that jump: the time of a cluster is that of a majority, and a log that was written under a wrong
 //! clock goes on.
 
-use crate::scene::{Cluster, SOON};
-use demo::wait_for;
-use rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::wait_for;
+use holdfast_types::{DurationMs, Timestamp, limits};
 use serde_json::Value;
 use std::time::Duration;
-use types::{DurationMs, Timestamp, limits};
 
 const ALL: [usize; 3] = [0, 1, 2];
 

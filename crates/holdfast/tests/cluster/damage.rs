@@ -1,15 +1,12 @@
 //! A member whose log has a damaged record: it asks the others for what is lost, and takes no part until
 //! it is back.
 
-use crate::{
-    followed::Followed,
-    ledger::{Told, Writers, write},
-    net::Way,
-    reviews::Review,
-    scene::{Cluster, Made, NAMES, SOON},
-};
-use demo::wait_for;
-use rt::Failpoint::{self, *};
+use crate::cluster::{followed::Followed, reviews::Review};
+use holdfast_rt::Failpoint::{self, *};
+use holdfast_testkit::cluster::ledger::{Told, Writers, write};
+use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
+use holdfast_testkit::net::Way;
+use holdfast_testkit::wait_for;
 use std::path::PathBuf;
 
 const ALL: [usize; 3] = [0, 1, 2];

@@ -1,14 +1,13 @@
 //! A namespace that is written, read and watched while members fail: a watch at each of them goes on where it was and
 //! sees every release once and in order, and what was written through a member can be read there.
 
-use crate::{
-    ledger::{Told, fresh, told},
-    net::Host,
-    scene::{ANSWER, Cluster, NAMES, SOON},
-    wire::{self, Call},
-};
-use api::{ConfigNews, SseParser};
-use demo::wait_for;
+use holdfast_api::{ConfigNews, SseParser};
+use holdfast_testkit::cluster::ledger::{Told, fresh, told};
+use holdfast_testkit::cluster::wire::{self, Call};
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::net::Host;
+use holdfast_testkit::wait_for;
+use holdfast_types::limits;
 use serde_json::json;
 use std::{
     io::{Read, Write},
@@ -19,7 +18,6 @@ use std::{
     },
     time::Duration,
 };
-use types::limits;
 
 /// Where news of the namespace are.
 pub const WATCH: &str = "/v1/orgs/main/config/followed/watch";

@@ -1,11 +1,9 @@
 //! A leader whose disk hangs: a real file system that is frozen under it, while clients write.
 
-use crate::{
-    disk::Disk,
-    ledger::{Told, Writers, write},
-    scene::{Cluster, NAMES, SOON},
-};
-use demo::wait_for;
+use crate::cluster::disk::Disk;
+use holdfast_testkit::cluster::ledger::{Told, Writers, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
+use holdfast_testkit::wait_for;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 

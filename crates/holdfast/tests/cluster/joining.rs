@@ -1,13 +1,11 @@
 //! Becoming a member, and not becoming one: each refusal says what differs, and the same command may
 //! be run again.
 
-use crate::{
-    ledger::{Told, write},
-    reviews::Review,
-    scene::{Cluster, Made, NAMES, SOON},
-};
-use demo::{Cli, wait_for};
-use rt::Failpoint;
+use crate::cluster::reviews::Review;
+use holdfast_rt::Failpoint;
+use holdfast_testkit::cluster::ledger::{Told, write};
+use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
+use holdfast_testkit::{Cli, wait_for};
 
 /// That it was refused, and said so.
 fn refused(said: &Cli, words: &[&str]) {
@@ -201,7 +199,9 @@ fn a_join_whose_answer_is_lost_is_unknown_and_the_same_command_finishes_it() {
 fn the_name_of_a_follower_is_reserved_until_it_gets_another() {
     let mut cluster = Cluster::operated();
     let (image, manifest) = (cluster.dir().join("image"), cluster.dir().join("app.toml"));
-    demo::Programs { programs: &["/bin/true"], ..Default::default() }.build(&image, "1").expect("an image");
+    holdfast_testkit::Programs { programs: &["/bin/true"], ..Default::default() }
+        .build(&image, "1")
+        .expect("an image");
     let text = format!(
         r#"schema = 1
         app = "shop"

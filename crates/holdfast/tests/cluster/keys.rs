@@ -1,11 +1,9 @@
 //! Another master key for three members: each has it in a file of its own, and the leader rewraps the data keys.
 
-use crate::{
-    ledger::fresh,
-    scene::{ANSWER, Cluster, NAMES, SOON},
-    wire::{self, Answer, Call, Lost},
-};
-use demo::wait_for;
+use holdfast_testkit::cluster::ledger::fresh;
+use holdfast_testkit::cluster::wire::{self, Answer, Call, Lost};
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 use std::fs;
 

@@ -1,7 +1,7 @@
 //! A node whose own server is gone for good: another member of the cluster tells it what is new.
 
-use crate::scene::{Cluster, SOON};
-use demo::{Process, wait_for};
+use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::{Process, wait_for};
 
 /// The machine of the node; members are on the others.
 const OUTPOST: usize = 3;

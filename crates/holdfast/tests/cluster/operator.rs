@@ -1,10 +1,8 @@
 //! Clusters with `failover = operator`: no member takes over automatically, and a promotion is atomic.
 
-use crate::{
-    ledger::{Ledger, Told, Writers, write},
-    scene::{Cluster, NAMES, SOON},
-};
-use demo::{Cli, wait_for};
+use holdfast_testkit::cluster::ledger::{Ledger, Told, Writers, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
+use holdfast_testkit::{Cli, wait_for};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -299,7 +297,7 @@ fn fm_p6_a_promotion_that_is_not_provably_safe_is_denied_by_name() {
     wait_for("a denial because the primary lives", SOON, || {
         cluster.host(1).heal();
         settled(&cluster);
-        cluster.host(1).cut_from(cluster.host(0), crate::net::Way::Both);
+        cluster.host(1).cut_from(cluster.host(0), holdfast_testkit::net::Way::Both);
         let said =
             said.insert(cluster.cli(1, &[["cluster"].as_slice(), &promote(1), &["--explain"]].concat()));
         assert_eq!(said.code, 5, "{said:?}");
@@ -342,7 +340,7 @@ fn fm_p7_an_old_primary_that_is_cut_off_cannot_commit() {
     writable(&cluster, &ALL);
     let old = Writers::start(&cluster, &[0]);
     old.more(10);
-    cluster.host(0).cut(crate::net::Way::Both);
+    cluster.host(0).cut(holdfast_testkit::net::Way::Both);
     let (next, _) = promoted_of(&cluster, &[1, 2]);
     let new = Writers::start(&cluster, &[1, 2]);
     new.more(20);

@@ -1,11 +1,9 @@
 //! A user who logged in on one member writes through another, and loses access on all at once.
 
-use crate::{
-    ledger::fresh,
-    scene::{Cluster, SOON},
-    wire::{self, Answer, Call},
-};
-use demo::wait_for;
+use holdfast_testkit::cluster::ledger::fresh;
+use holdfast_testkit::cluster::wire::{self, Answer, Call};
+use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 
 const PASSWORD: &str = "tables of green rain";

@@ -1,12 +1,10 @@
 //! A change of configuration that waits for its reviewer while members fail: afterwards it is what it was, is
 //! approved and published, and both happen once.
 
-use crate::{
-    ledger::{Told, fresh, told},
-    scene::{ANSWER, Cluster, NAMES, SOON},
-    wire::Call,
-};
-use demo::wait_for;
+use holdfast_testkit::cluster::ledger::{Told, fresh, told};
+use holdfast_testkit::cluster::wire::Call;
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -25,7 +23,7 @@ fn write(cluster: &Cluster, (at, token): (usize, &str), path: &str, id: &str, bo
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str()), ("idempotency-key", id)];
     let call = Call { method: "POST", path, headers: &headers, body: Some(body) };
-    let answer = crate::wire::call(cluster.host(at), &call, ANSWER);
+    let answer = holdfast_testkit::cluster::wire::call(cluster.host(at), &call, ANSWER);
     let (told, words) = told(&answer);
     (told, answer.map_or(Value::String(words), |answer| answer.body))
 }

@@ -1,7 +1,7 @@
 //! A machine whose clock is wrong, at servers whose clocks are right: what is refused for that says so, and names the
 //! clock that differs.
 
-use crate::scene::{Cluster, NAMES};
+use holdfast_testkit::cluster::{Cluster, NAMES};
 
 #[test]
 fn what_is_refused_because_of_a_clock_says_clock() {

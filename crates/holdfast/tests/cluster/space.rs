@@ -1,13 +1,13 @@
 //! A member whose disk is full, on a real small file system.
 
-use crate::{
+use crate::cluster::{
     disk::Disk,
     followed::{Followed, write_much},
-    ledger::{Ledger, Told, Writers, write},
     reviews::Review,
-    scene::{Cluster, NAMES, SOON},
 };
-use demo::wait_for;
+use holdfast_testkit::cluster::ledger::{Ledger, Told, Writers, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
+use holdfast_testkit::wait_for;
 use std::path::PathBuf;
 
 const ALL: [usize; 3] = [0, 1, 2];

@@ -1,12 +1,10 @@
 //! A staged rollout while members fail: clients keep their release, and the rollout advances or holds across leader
 //! changes.
 
-use crate::{
-    ledger::fresh,
-    scene::{ANSWER, Cluster, NAMES, SOON},
-    wire::Call,
-};
-use demo::wait_for;
+use holdfast_testkit::cluster::ledger::fresh;
+use holdfast_testkit::cluster::wire::Call;
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 
 const ALL: [usize; 3] = [0, 1, 2];

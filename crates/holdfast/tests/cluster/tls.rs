@@ -1,11 +1,9 @@
 //! Servers that others reach: everything between people and members is TLS, and one fingerprint, or the
 //! authority's certificate, is good for all of them.
 
-use crate::{
-    ledger,
-    scene::{ANSWER, Cluster, NAMES, STEADY},
-    wire::Call,
-};
+use holdfast_testkit::cluster::ledger;
+use holdfast_testkit::cluster::wire::Call;
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, STEADY};
 use std::process::Stdio;
 
 const ALL: [usize; 3] = [0, 1, 2];

@@ -1,16 +1,15 @@
 //! Configuration watches while members are killed, paused and partitioned: a resumed watch sees every change once and
 //! in order, on any member.
 
-use crate::{
-    followed::{self, Followed, Stream, ask, body, written},
-    ledger::fresh,
-    net::{Host, Way},
-    scene::{Cluster, NAMES, SOON},
-    wire::{self, Call},
-};
-use api::{ConfigNews, ConfigNewsPage, local_socket};
-use client::{Client, Known, Platform, Remote, Settings, Source};
-use demo::wait_for;
+use crate::cluster::followed::{self, Followed, Stream, ask, body, written};
+use holdfast_api::{ConfigNews, ConfigNewsPage, local_socket};
+use holdfast_client::{Client, Known, Platform, Remote, Settings, Source};
+use holdfast_testkit::cluster::ledger::fresh;
+use holdfast_testkit::cluster::wire::{self, Call};
+use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
+use holdfast_testkit::net::{Host, Way};
+use holdfast_testkit::wait_for;
+use holdfast_types::limits;
 use serde_json::json;
 use std::{
     io::Read,
@@ -24,7 +23,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
-use types::limits;
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// Releases that are written while everything happens.
@@ -390,7 +388,7 @@ fn fm_cfg4_a_client_of_a_member_that_is_cut_off_is_told_what_the_others_publish(
     let mut written = Followed::begin(&cluster, &ALL);
     let platform = ALL.map(|at| Door::open(cluster.host(at)));
     let (org, namespace) = ("main".parse().expect("a name"), "followed".parse().expect("a namespace"));
-    let asked = |door: &Door| api::Client::new(&door.url, Some(cluster.token().to_owned()));
+    let asked = |door: &Door| holdfast_api::Client::new(&door.url, Some(cluster.token().to_owned()));
     let servers = Remote::each(platform.iter().map(|door| asked(door).expect("a URL")), &org, &namespace);
     let opened = Client::open(Settings::new(org, namespace), servers, Platform::default());
     let (client, config) = opened.expect("a client");

@@ -1,11 +1,9 @@
 //! Webhooks across the end of the member that sends them.
 
-use crate::{
-    scene::{Cluster, SOON, STEADY},
-    stages::post,
-};
-use demo::{Receiver, wait_for};
-use rt::Failpoint;
+use crate::cluster::stages::post;
+use holdfast_rt::Failpoint;
+use holdfast_testkit::cluster::{Cluster, SOON, STEADY};
+use holdfast_testkit::{Receiver, wait_for};
 use serde_json::{Value, json};
 use std::net::TcpListener;
 

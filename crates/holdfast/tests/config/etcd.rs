@@ -1,8 +1,8 @@
 //! From a running etcd.
 
-use crate::scene::{OWNER, Scene};
+use crate::config::scene::{OWNER, Scene};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use demo::{Authority, Process, free_ports};
+use holdfast_testkit::{Authority, Process, free_ports};
 use std::{
     process::{Command, Stdio},
     time::Duration,

@@ -1,7 +1,7 @@
 //! What people type every day: writing, reading, looking where something comes from, going back.
 
-use crate::scene::{OWNER, Scene};
-use demo::Process;
+use crate::config::scene::{OWNER, Scene};
+use holdfast_testkit::Process;
 use std::time::Duration;
 
 fn scene() -> Scene {

@@ -1,6 +1,6 @@
 //! Into files and back: nothing is lost, a dry run changes nothing, and what was stopped goes on.
 
-use crate::scene::{OWNER, Scene};
+use crate::config::scene::{OWNER, Scene};
 use serde_json::Value;
 
 fn scene() -> Scene {

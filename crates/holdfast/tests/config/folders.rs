@@ -1,7 +1,7 @@
 //! Folders that came from others, as a repository does: no link in them makes a pipeline give away what it has, or
 //! write over what is not theirs.
 
-use crate::scene::{OWNER, Scene};
+use crate::config::scene::{OWNER, Scene};
 use std::{
     fs,
     os::unix::fs::symlink,
@@ -34,7 +34,7 @@ fn keys(scene: &Scene) -> Vec<String> {
     rows.as_array().expect("rows").iter().map(key).collect()
 }
 
-fn import(scene: &Scene, from: &Path, more: &[&str]) -> crate::scene::Said {
+fn import(scene: &Scene, from: &Path, more: &[&str]) -> crate::config::scene::Said {
     let from = from.display().to_string();
     let words = [&["config", "import", "shop", &from, "--yes"], more].concat();
     scene.run_with(&[("CI_SECRET", STOLEN)], &words)

@@ -1,6 +1,6 @@
 //! Files that are mounted one by one, as `docker run -v FILE:FILE` and `subPath` of Kubernetes do it. Needs root.
 
-use crate::scene::{OWNER, Scene};
+use crate::config::scene::{OWNER, Scene};
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},

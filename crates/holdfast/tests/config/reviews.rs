@@ -1,6 +1,6 @@
 //! Changes that others review, from the first word to the last.
 
-use crate::scene::{OWNER, Scene};
+use crate::config::scene::{OWNER, Scene};
 
 /// A namespace that wants another's approval, and two who may give it.
 fn scene() -> Scene {

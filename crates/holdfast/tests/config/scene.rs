@@ -1,6 +1,6 @@
 //! A server, and people who log in at it.
 
-use demo::{Platform, Process};
+use holdfast_testkit::{Platform, Process};
 use serde_json::Value;
 use std::{
     io::Write as _,

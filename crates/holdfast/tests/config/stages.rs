@@ -1,7 +1,7 @@
 //! A release that goes out in stages, as the clients on machines get it and as operators see them.
 
-use crate::scene::{OWNER, Scene};
-use demo::wait_for;
+use crate::config::scene::{OWNER, Scene};
+use holdfast_testkit::wait_for;
 use serde_json::Value;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! A control plane that was taken back: what runs goes on untouched until an operator adopts it.
 
 use super::{SOON, Scene, counted, meanwhile, processes};
-use demo::{Cli, Role, Running, get_blocking, wait_for};
+use holdfast_testkit::{Cli, Role, Running, get_blocking, wait_for};
 use serde_json::Value;
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, time::Duration};
 

@@ -2,7 +2,7 @@
 //! are there when nothing else is.
 
 use super::{HOST, SOON, Scene, are_two, processes};
-use demo::{Cli, Manifest, Role, Running, wait_for};
+use holdfast_testkit::{Cli, Manifest, Role, Running, wait_for};
 
 /// What one instance finds below `/run/config`.
 fn found(running: &Running, path: &str) -> Option<String> {

@@ -2,7 +2,7 @@
 //! is not goes on, and a node that is disabled is empty.
 
 use super::{HOST, SOON, Scene, counted, processes};
-use demo::{Load, Manifest, Role, Routes, Running, Target, free_ports, get_blocking, wait_for};
+use holdfast_testkit::{Load, Manifest, Role, Routes, Running, Target, free_ports, get_blocking, wait_for};
 use serde_json::Value;
 use std::{collections::BTreeSet, time::Duration};
 

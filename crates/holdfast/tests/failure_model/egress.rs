@@ -1,7 +1,7 @@
 //! Registries inside a network: an operator names them, and what served keeps working.
 
 use super::{HOST, Scene};
-use demo::{Cli, Manifest, Registry, Role};
+use holdfast_testkit::{Cli, Manifest, Registry, Role};
 use std::net::TcpListener;
 
 impl Scene {

@@ -1,7 +1,7 @@
 //! Following logs across releases.
 
 use super::{SOON, Scene};
-use demo::{Process, wait_for};
+use holdfast_testkit::{Process, wait_for};
 use std::fs;
 
 #[test]

@@ -1,7 +1,7 @@
 //! Names, and apps that listen on IPv4 alone, while the agent is gone: both have a process of their own.
 
 use super::SOON;
-use demo::{Debian, Platform, Role, free_ports, wait_for};
+use holdfast_testkit::{Debian, Platform, Role, free_ports, wait_for};
 use std::{
     io::{Read, Write},
     net::TcpStream,

@@ -2,7 +2,7 @@
 //! after which every byte that is left is searched.
 
 use super::{HOST, SOON, Scene, are_two, counted, meanwhile};
-use demo::{Cli, Manifest, Receiver, Role, Running, wait_for};
+use holdfast_testkit::{Cli, Manifest, Receiver, Role, Running, wait_for};
 use serde_json::Value;
 use std::{
     fmt::Write as _,
@@ -229,7 +229,8 @@ fn told(scene: &Scene, forms: &[Vec<u8>]) {
     }
     for role in [Role::Server, Role::Agent, Role::Edge] {
         let at = scene.platform.figures_at(role);
-        let figures = demo::get_plain(&at, "/metrics", std::time::Duration::from_secs(5)).expect("figures");
+        let figures =
+            holdfast_testkit::get_plain(&at, "/metrics", std::time::Duration::from_secs(5)).expect("figures");
         assert_eq!(figures.status, 200, "{role:?}");
         assert!(!holds(&figures.body, forms), "{role:?}");
     }

@@ -1,11 +1,9 @@
 //! A real database on one host, its app on two others, and a drain.
 
-use crate::{
-    page::Page,
-    recipes::RECIPES,
-    scene::{assert_none_failed, directory},
-};
-use demo::{Debian, Hosts, Load, Outcome};
+use crate::apps::recipes::RECIPES;
+use crate::hosts::scene::{assert_none_failed, directory};
+use crate::runbooks::page::Page;
+use holdfast_testkit::{Debian, Hosts, Load, Outcome};
 use std::{path::Path, time::Duration};
 
 const PORT: u16 = 10080;

@@ -1,10 +1,8 @@
 //! One edge of two fails: row E1 of the failure model.
 
-use crate::{
-    page::Page,
-    scene::{Scene, assert_none_failed},
-};
-use demo::{Outcome, Traffic, net::Way};
+use crate::hosts::scene::{Scene, assert_none_failed};
+use crate::runbooks::page::Page;
+use holdfast_testkit::{Outcome, Traffic, net::Way};
 
 #[test]
 fn fm_e1_other_edges_and_deploys_go_on_without_one_edge() {

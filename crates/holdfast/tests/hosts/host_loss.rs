@@ -1,10 +1,8 @@
 //! Hosts that lose power: rows F1 and A+ of the failure model.
 
-use crate::{
-    page::Page,
-    scene::{Scene, assert_none_failed},
-};
-use demo::{Hosts, Outcome, Site, Traffic, net::Way};
+use crate::hosts::scene::{Scene, assert_none_failed};
+use crate::runbooks::page::Page;
+use holdfast_testkit::{Hosts, Outcome, Site, Traffic, net::Way};
 
 #[test]
 fn fm_f1_a_dead_host_is_replaced_and_does_no_harm_when_it_returns() {
@@ -39,7 +37,11 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     let address = before.iter().find(|row| row["id"] == old).and_then(|row| row["address"].as_str());
     let address = format!("[{}]:8080", address.expect("an address"));
     scene.hosts.wait("its old instance to answer an edge's host", || {
-        scene.hosts.host(0).inside(|| demo::get_plain(&address, "/", std::time::Duration::from_secs(1))).ok()
+        scene
+            .hosts
+            .host(0)
+            .inside(|| holdfast_testkit::get_plain(&address, "/", std::time::Duration::from_secs(1)))
+            .ok()
     })?;
     Site::EDGES.into_iter().try_for_each(|edge| scene.wait_steady(edge, 60))?;
 
@@ -54,8 +56,10 @@ fn lose_a_host(page: &mut Page) -> Outcome {
         let node = scene.hosts.node(2).ok()?;
         (node["state"] == "active" && node["instances"].is_null()).then_some(())
     })?;
-    let metrics =
-        scene.hosts.host(2).inside(|| demo::get_plain("127.0.0.1:7073", "/metrics", Hosts::SOON))?;
+    let metrics = scene
+        .hosts
+        .host(2)
+        .inside(|| holdfast_testkit::get_plain("127.0.0.1:7073", "/metrics", Hosts::SOON))?;
     let metrics = String::from_utf8_lossy(&metrics.body).into_owned();
     // An agent that acts on its stored plan first counts the instances as crashed, then starts them.
     for counter in ["holdfast_agent_crashes_total 0", "holdfast_agent_starts_total 0"] {

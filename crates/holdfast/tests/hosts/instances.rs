@@ -1,7 +1,7 @@
 //! Names and isolation of instances on different hosts. Connections are made in the network namespaces of instances.
 
-use crate::scene::directory;
-use demo::{Cli, Hosts, Outcome, Site};
+use crate::hosts::scene::directory;
+use holdfast_testkit::{Cli, Hosts, Outcome, Site};
 use rustix::{
     process::{Pid, Signal, kill_process},
     thread::{LinkNameSpaceType, move_into_link_name_space},
@@ -194,7 +194,7 @@ fn instances_on_two_hosts_find_each_other_and_stay_isolated() -> Outcome {
     }
 
     // As if the sender had a newer plan than the receiver, which must neither admit nor refuse the connection.
-    let table = demo::table_of(&hosts.data(0).join("agent"));
+    let table = holdfast_testkit::table_of(&hosts.data(0).join("agent"));
     hosts.host(0).nft(&format!("insert rule inet {table} to_remote accept"));
     for to in [of_db[0][1], of_db[1][0]] {
         assert_eq!(blog.connect(to, Duration::from_secs(1)), Err(ErrorKind::TimedOut), "to {to}");

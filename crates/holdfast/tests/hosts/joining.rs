@@ -1,7 +1,7 @@
 //! `holdfast join`, and the way in from outside: `holdfast dns` and `holdfast doctor`.
 
-use crate::scene::{Scene, directory};
-use demo::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Way};
+use crate::hosts::scene::{Scene, directory};
+use holdfast_testkit::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Way};
 use std::{fs, path::Path, process::Command};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_holdfast");
@@ -71,7 +71,9 @@ fn a_host_joins_with_the_printed_command_and_bad_input_names_its_cause() -> Outc
     let (node, other) = (hosts.node(1)?, hosts.node(0)?);
     assert_eq!(node["labels"], serde_json::json!({ "disk": "ssd", "zone": "north" }));
     let memory = |node: &serde_json::Value| {
-        serde_json::from_value::<types::ByteSize>(node["capacity"]["memory"].clone()).expect("a size").bytes()
+        serde_json::from_value::<holdfast_types::ByteSize>(node["capacity"]["memory"].clone())
+            .expect("a size")
+            .bytes()
     };
     assert_eq!(memory(&other) - memory(&node), 64 << 20);
     for part in ["cmdline", "environ"] {

@@ -1,8 +1,8 @@
 //! The tunnel between hosts, without instances. Host 2 has only an edge, and announces an address at which nothing
 //! reaches it, as behind NAT.
 
-use crate::scene::{Scene, assert_none_failed, directory};
-use demo::{Hosts, Outcome, Traffic, net::Way};
+use crate::hosts::scene::{Scene, assert_none_failed, directory};
+use holdfast_testkit::{Hosts, Outcome, Traffic, net::Way};
 use serde_json::Value;
 use std::{
     io::{Read as _, Write as _},
@@ -182,7 +182,7 @@ fn a_host_behind_nat_serves_also_while_its_agent_is_dead() -> Outcome {
 
     let (behind, running) = (scene.ready_on(&[2])?, scene.hosts.running(2));
     let connection = Connection::open(&scene.hosts, 1, 2)?;
-    let is_agent = |process: &demo::Stamp| {
+    let is_agent = |process: &holdfast_testkit::Stamp| {
         let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
         line.split(|byte| *byte == 0).nth(1) == Some(b"join")
     };

@@ -1,11 +1,11 @@
 //! Links that are cut, in one direction and in both: rows D, H1 and H2 of the failure model.
 
-use crate::{
+use crate::hosts::{
     instances::{AAAA, Instance},
-    page::Page,
     scene::{Scene, assert_none_failed},
 };
-use demo::{Outcome, Site, Traffic, net::Way};
+use crate::runbooks::page::Page;
+use holdfast_testkit::{Outcome, Site, Traffic, net::Way};
 use std::{collections::BTreeSet, net::IpAddr};
 
 #[test]

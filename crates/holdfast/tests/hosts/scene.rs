@@ -1,7 +1,7 @@
-//! What the tests of this binary share. [`Scene::serving`] is the usual start; [`demo::Hosts`] has the failures.
+//! What the tests of this binary share. [`Scene::serving`] is the usual start; [`holdfast_testkit::Hosts`] has the failures.
 
-use crate::page::Machine;
-use demo::{Outcome, Site, Tally};
+use crate::runbooks::page::Machine;
+use holdfast_testkit::{Outcome, Site, Tally};
 use std::{
     ops::{Deref, DerefMut},
     path::Path,
@@ -45,7 +45,7 @@ impl Scene {
 
     /// Deploys the app `cron`, whose one process is unique, on a host.
     pub fn deploy_unique(&self, at: usize) -> Outcome {
-        self.hosts.cli(&["nodes", "label", &demo::Hosts::name(at), "cron=yes"])?.executed()?;
+        self.hosts.cli(&["nodes", "label", &holdfast_testkit::Hosts::name(at), "cron=yes"])?.executed()?;
         let manifest = format!(
             r#"schema = 1
             app = "cron"
@@ -60,7 +60,7 @@ impl Scene {
     /// The hosts on which a process of an app runs, according to `/proc`.
     pub fn hosts_of(&self, app: &str) -> Vec<usize> {
         let wanted = format!("HOLDFAST_APP={app}");
-        let is_of_app = |running: &demo::Running| {
+        let is_of_app = |running: &holdfast_testkit::Running| {
             let variables =
                 std::fs::read(format!("/proc/{}/environ", running.main().pid)).unwrap_or_default();
             variables.split(|byte| *byte == 0).any(|pair| pair == wanted.as_bytes())
@@ -84,7 +84,7 @@ impl DerefMut for Scene {
 }
 
 /// Runbooks are typed on host 0.
-impl Machine for demo::Hosts {
+impl Machine for holdfast_testkit::Hosts {
     fn program(&self, program: &str) -> Command {
         Self::program(self, 0, program)
     }

@@ -3,13 +3,14 @@
 //! The client of Rust, the one of Python, and the command line follow one namespace at three servers. Every write is a
 //! number: every client must get each of them once and in order.
 
-use crate::scene::{SOON, Scene, fresh, said};
-use api::{
+use crate::operators::scene::{SOON, Scene, fresh, said};
+use holdfast_api::{
     ClientRow, Code, EditBody, NamespaceRequest, NamespaceSettings, Problem, PutBody, ValueBody,
     WriteRequest, local_socket, routes,
 };
-use client::{Client, Config, Platform, Remote, Settings, Source};
-use demo::{Cli, Process, free_ports, wait_for};
+use holdfast_client::{Client, Config, Platform, Remote, Settings, Source};
+use holdfast_testkit::{Cli, Process, free_ports, wait_for};
+use holdfast_types::{Name, NamespacePath};
 use serde_json::{Value, json};
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -22,7 +23,6 @@ use std::{
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
-use types::{Name, NamespacePath};
 
 fn place() -> (Name, NamespacePath) {
     ("main".parse().expect("an org"), "shop/prod".parse().expect("a namespace"))
@@ -87,7 +87,7 @@ impl Reader {
             heard.lock().expect("no panic").extend(value);
         });
         let running = client.run(end.clone());
-        scene.block(async { drop(rt::spawn(running)) });
+        scene.block(async { drop(holdfast_rt::spawn(running)) });
         Self { config, told, end }
     }
 

@@ -1,25 +1,25 @@
 //! Copies of volumes where there are several servers: the agent comes to the one that the client has asked.
 
-use crate::{
+use crate::operators::{
     cut::{apply, image},
     logs::agent,
     scene::{SOON, Scene},
 };
-use api::{
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use holdfast_api::{
     ClientError, Code, NodeClient, NodeMessage,
     copy::{self, CopyQuery, Direction, Frame},
 };
-use bytes::Bytes;
-use demo::wait_for;
-use futures_util::{StreamExt, stream};
-use std::time::Duration;
-use tokio::sync::mpsc;
-use types::{
+use holdfast_testkit::wait_for;
+use holdfast_types::{
     ByteSize, Generation,
     history::Held,
     plan::{Lease, NodeRole},
     volume::NodeVolumes,
 };
+use std::time::Duration;
+use tokio::sync::mpsc;
 
 async fn lives(agent: NodeClient) {
     let lease = Lease {
@@ -79,13 +79,13 @@ fn a_volume_is_copied_at_any_server_though_its_agent_is_connected_to_another() {
     let scene = Scene::of(2);
     scene.block(async {
         let agent = agent(&scene).await;
-        drop((rt::spawn(lives(agent.clone())), rt::spawn(copies(agent))));
+        drop((holdfast_rt::spawn(lives(agent.clone())), holdfast_rt::spawn(copies(agent))));
     });
     apply(&scene, &image(scene.dir()), "64Mi");
     let create = ["volumes", "create", "data", "--size", "16Mi", "--no-wait", "--server", &scene.url(0)];
     wait_for("a node with room", SOON, || scene.cli(&create).executed().ok()).expect("a volume");
 
-    let volume: api::operation::PathParams<'_> = &[&"main", &"shop", &"prod", &"data"];
+    let volume: holdfast_api::operation::PathParams<'_> = &[&"main", &"shop", &"prod", &"data"];
     let query = |path: &str| CopyQuery { path: path.into(), keep_owners: false };
     let out = |at, path: &'static str| {
         scene.block(async {

@@ -1,27 +1,27 @@
 //! Every connection of every command that changes something, cut at every place that is different, in
 //! every way: what the command line says is held against the log. No verdict may be wrong.
 //!
-//! Most cuts are tried on the command line's own code in this process: [`api::Sending`], which sends, asks
-//! and judges, with [`api::Client`] below it; the command line adds the words and nothing to the verdict.
+//! Most cuts are tried on the command line's own code in this process: [`holdfast_api::Sending`], which sends, asks
+//! and judges, with [`holdfast_api::Client`] below it; the command line adds the words and nothing to the verdict.
 //! The others are tried on the program. `HOLDFAST_CUTS` is how many there are in all; a test run has a
 //! share of them.
 
-use crate::{
+use crate::operators::{
     proxy::{Cut, How, Place, Proxy, Which},
     scene::{SOON, Scene, fresh, said},
 };
-use api::{
+use holdfast_api::{
     ActDone, ApplyRequest, Client, ClientError, ClusterActRequest, ConfirmedBy, DeployRequest, EnrolRequest,
     JoinTokenRequest, MemberJoinRequest, NodeClient, Outcome, Password, PersonChange, PersonRequest, Problem,
     Receipt, RequestState, RequestVerdict, RestartRequest, RollbackRequest, ScaleRequest, Sending,
     TokenRequest, TokenRole, WriteResult, operation::PathParams, routes,
 };
-use demo::{free_ports, wait_for};
-use std::{collections::BTreeMap, net::SocketAddr, path::Path, process::Command, sync::Arc, time::Duration};
-use types::{
+use holdfast_testkit::{free_ports, wait_for};
+use holdfast_types::{
     ByteSize, DurationMs, MilliCpu, Name, RequestId, TokenId,
     plan::{Capacity, NodeRole},
 };
+use std::{collections::BTreeMap, net::SocketAddr, path::Path, process::Command, sync::Arc, time::Duration};
 
 /// Cuts of a test run; one of so many is tried on the program.
 const SHARE: usize = 330;
@@ -182,7 +182,8 @@ fn trial(number: usize) -> Trial {
 pub fn image(dir: &Path) -> String {
     let layout = dir.join("image").display().to_string();
     for arguments in [["init", "--layout", &layout], ["new", "--image", &format!("{layout}:v1")]] {
-        demo::image::run(Command::new("umoci").args(arguments)).expect("an image (make setup brings umoci)");
+        holdfast_testkit::image::run(Command::new("umoci").args(arguments))
+            .expect("an image (make setup brings umoci)");
     }
     format!("oci:{layout}:v1")
 }

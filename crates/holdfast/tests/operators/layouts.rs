@@ -1,7 +1,7 @@
 //! `oci:PATH` is a path on the server's machine, where the server may be root: what it gives away to those who name one.
 
-use crate::{cut::image, scene::Scene};
-use demo::Cli;
+use crate::operators::{cut::image, scene::Scene};
+use holdfast_testkit::Cli;
 use std::{
     fs::{self, Permissions},
     os::unix::fs::{PermissionsExt as _, symlink},

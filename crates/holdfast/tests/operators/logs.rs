@@ -1,18 +1,18 @@
 //! Logs where there are several servers: an agent is connected to one of them, and people ask any.
 
-use crate::{
+use crate::operators::{
     cut::{apply, image},
     scene::{SOON, Scene, fresh},
 };
-use api::{ClientError, EnrolRequest, JoinTokenRequest, LogsQuery, NodeClient, NodeMessage, routes};
-use demo::wait_for;
 use futures_util::StreamExt;
-use std::time::Duration;
-use types::{
+use holdfast_api::{ClientError, EnrolRequest, JoinTokenRequest, LogsQuery, NodeClient, NodeMessage, routes};
+use holdfast_testkit::wait_for;
+use holdfast_types::{
     ByteSize, DurationMs, Generation, InstanceId, MilliCpu, Name,
     history::Held,
     plan::{Capacity, Lease, NodeRole},
 };
+use std::time::Duration;
 
 const LINE: &str = "it is said on the node\n";
 const LOG: &[&[u8]] = &[LINE.as_bytes()];
@@ -93,7 +93,7 @@ fn a_log_is_read_at_any_server_though_its_agent_is_connected_to_another() {
     let image = image(scene.dir());
     scene.block(async {
         let agent = agent(&scene).await;
-        drop((rt::spawn(lives(agent.clone())), rt::spawn(answers(agent, LOG))));
+        drop((holdfast_rt::spawn(lives(agent.clone())), holdfast_rt::spawn(answers(agent, LOG))));
     });
     apply(&scene, &image, "64Mi");
     let (org, instance) = (name("main"), placed(&scene));

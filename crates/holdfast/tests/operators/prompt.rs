@@ -1,12 +1,13 @@
 //! A person at a terminal who is interrupted: at a question, and while waiting.
 
-use crate::{
+use crate::operators::{
     proxy::{Cut, Proxy},
     scene::{SOON, Scene, fresh, said},
 };
-use api::RequestVerdict;
-use demo::{kill, wait_for};
-use rt::Failpoint::*;
+use holdfast_api::RequestVerdict;
+use holdfast_rt::Failpoint::*;
+use holdfast_testkit::{kill, wait_for};
+use holdfast_types::RequestId;
 use std::{
     fs::File,
     io::{Read as _, Write as _},
@@ -18,7 +19,6 @@ use std::{
     sync::{Arc, Mutex},
     thread::JoinHandle,
 };
-use types::RequestId;
 
 /// The command line at a terminal of its own.
 pub struct Seat {

@@ -4,7 +4,7 @@
 //! A request is read whole before any of it is passed on, and so is an answer: so a cut at a byte is a cut
 //! at that byte, whatever pieces the network made of it. Clients come over TLS and know the proxy's certificate.
 
-use api::Fingerprint;
+use holdfast_api::Fingerprint;
 use std::{
     net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},

@@ -1,15 +1,15 @@
 //! The rows, one by one: an ordinary write and a guarded act, with one server and with three.
 
-use crate::{
+use crate::operators::{
     cut,
     proxy::{Cut, Proxy},
     scene::{SOON, Scene, fresh, said},
 };
-use api::RequestVerdict;
-use demo::{Cli, wait_for};
-use rt::Failpoint::{self, *};
+use holdfast_api::RequestVerdict;
+use holdfast_rt::Failpoint::{self, *};
+use holdfast_testkit::{Cli, wait_for};
+use holdfast_types::RequestId;
 use std::process::Child;
-use types::RequestId;
 
 /// What the log must say of a request afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 //! Servers of one cluster on loopback, a command line against them, and what their log says.
 
-use api::{Client, EventRow, EventsQuery, RequestState, RequestVerdict, routes};
-use demo::{Cli, Process, free_ports, wait_for};
-use rt::{Clock as _, Failpoint, Random as _};
+use holdfast_api::{Client, EventRow, EventsQuery, RequestState, RequestVerdict, routes};
+use holdfast_rt::{Clock as _, Failpoint, Random as _};
+use holdfast_testkit::{Cli, Process, free_ports, wait_for};
+use holdfast_types::{EventId, RequestId};
 use std::{
     collections::BTreeMap,
     os::unix::process::ExitStatusExt as _,
@@ -10,7 +11,6 @@ use std::{
     process::{Child, Command, Output, Stdio},
     time::Duration,
 };
-use types::{EventId, RequestId};
 
 /// How long something that must happen may take.
 pub const SOON: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ pub struct Scene {
 
 /// A fresh request id.
 pub fn fresh() -> RequestId {
-    RequestId::from_parts(rt::SystemClock.now(), rt::OsRandom.u128())
+    RequestId::from_parts(holdfast_rt::SystemClock.now(), holdfast_rt::OsRandom.u128())
 }
 
 /// What a run of the command line said.
@@ -248,7 +248,7 @@ impl Scene {
 
     /// Lets it go on.
     pub fn goes_on(&self, at: usize) {
-        demo::kill(self.members[at].process.as_ref().expect("it runs").pid(), libc::SIGCONT);
+        holdfast_testkit::kill(self.members[at].process.as_ref().expect("it runs").pid(), libc::SIGCONT);
     }
 
     /// Waits until a server has killed itself where it was armed to.

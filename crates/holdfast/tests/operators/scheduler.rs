@@ -1,14 +1,14 @@
 //! The scheduler of a real server, with agents of this process that run nothing: its watchdog, and its suspicion.
 
-use crate::{
+use crate::operators::{
     cut,
     logs::{agent_named, lives},
-    page::{Machine, Page},
     scene::Scene,
 };
-use api::routes;
-use demo::wait_for;
-use rt::Failpoint;
+use crate::runbooks::page::{Machine, Page};
+use holdfast_api::routes;
+use holdfast_rt::Failpoint;
+use holdfast_testkit::wait_for;
 use std::{process::Command, time::Duration};
 use tokio::task::JoinHandle;
 
@@ -51,7 +51,7 @@ fn until(scene: &Scene, kind: &str, least: usize) {
 
 /// The value of the first line of the server's metrics that has this text.
 fn metric(scene: &Scene, text: &str) -> u64 {
-    let page = demo::get_plain(scene.address(0), "/metrics", LONG).expect("metrics");
+    let page = holdfast_testkit::get_plain(scene.address(0), "/metrics", LONG).expect("metrics");
     let page = String::from_utf8_lossy(&page.body).into_owned();
     let line = page.lines().find(|line| !line.starts_with('#') && line.contains(text));
     line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).expect("a number")

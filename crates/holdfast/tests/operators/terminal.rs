@@ -1,13 +1,13 @@
 //! What others say acts on no terminal: apps in their logs, agents, and developers in what they write.
 
-use crate::{
+use crate::operators::{
     cut::{apply, image},
     logs::{agent, answers, lives, placed},
     prompt::Seat,
     scene::Scene,
 };
-use rt::Clock as _;
-use types::plan::{Change, Reason, Transition};
+use holdfast_rt::Clock as _;
+use holdfast_types::plan::{Change, Reason, Transition};
 
 /// A log in the pieces in which it comes: colours, then a clipboard that is filled, a line that is written over, a
 /// command of one byte, and text that runs the other way.
@@ -35,13 +35,14 @@ fn a_log_is_bytes_for_a_program_and_text_with_colours_for_a_terminal() {
     let image = image(scene.dir());
     scene.block(async {
         let agent = agent(&scene).await;
-        drop((rt::spawn(lives(agent.clone())), rt::spawn(answers(agent, LOG))));
+        drop((holdfast_rt::spawn(lives(agent.clone())), holdfast_rt::spawn(answers(agent, LOG))));
     });
     apply(&scene, &image, "64Mi");
     let (instance, url) = (placed(&scene).to_string(), scene.url(0));
     let logs = ["logs", &instance, "--server", &url];
     let answered = || scene.command(&logs).output().ok().filter(|output| output.status.success());
-    let output = demo::wait_for("the agent to answer", crate::scene::SOON, answered).expect("a log");
+    let output = holdfast_testkit::wait_for("the agent to answer", crate::operators::scene::SOON, answered)
+        .expect("a log");
     assert_eq!(output.stdout, LOG.concat(), "a program gets every byte");
 
     let (code, shown) = Seat::of(scene.command(&logs)).ended();
@@ -70,10 +71,11 @@ fn text_of_others_does_not_act_on_a_terminal() {
     let scene = Scene::of(1);
     let (image, url) = (image(scene.dir()), scene.url(0));
     let node = scene.block(agent(&scene));
-    scene.block(async { drop(rt::spawn(lives(node.clone()))) });
+    scene.block(async { drop(holdfast_rt::spawn(lives(node.clone()))) });
     apply(&scene, &image, "64Mi");
     let change = Change::Waiting { reason: Reason::ImageUnavailable, detail: SAID.to_owned() };
-    let transition = Transition { instance: placed(&scene), sequence: 1, at: rt::SystemClock.now(), change };
+    let transition =
+        Transition { instance: placed(&scene), sequence: 1, at: holdfast_rt::SystemClock.now(), change };
     scene.block(node.report(vec![transition])).expect("taken");
     let value = format!("motd={SAID}");
     for line in [

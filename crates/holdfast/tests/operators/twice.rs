@@ -1,12 +1,12 @@
 //! Requests that come twice, and requests that are lost.
 
-use crate::{
+use crate::operators::{
     cut,
     scene::{SOON, Scene, fresh, said},
 };
-use api::RequestVerdict;
-use demo::{Cli, wait_for};
-use types::RequestId;
+use holdfast_api::RequestVerdict;
+use holdfast_testkit::{Cli, wait_for};
+use holdfast_types::RequestId;
 
 fn create(name: &str, id: RequestId, url: &str) -> Vec<String> {
     ["tokens", "create", name, "--role", "viewer", "--json", "--request-id", &id.to_string(), "--server", url]
@@ -31,7 +31,7 @@ fn fm_o3_requests_show_answers_from_the_log_at_every_server() {
     let mut scene = Scene::of(3);
     let url = scene.url(1);
     let (executed, refused, voided, not_seen) = (fresh(), fresh(), fresh(), fresh());
-    let expired = RequestId::from_parts(types::Timestamp::from_ms(5), 1);
+    let expired = RequestId::from_parts(holdfast_types::Timestamp::from_ms(5), 1);
     event(&scene.cli(&words(&create("ci", executed, &url))));
     cut::apply(&scene, &cut::image(scene.dir()), "64Mi");
     let id = refused.to_string();

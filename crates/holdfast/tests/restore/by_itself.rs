@@ -1,7 +1,7 @@
 //! Backups that a server makes by itself: on time, through SIGKILL, and with a store that goes away.
 
-use crate::{SOON, Said, Scene, number, views_of};
-use demo::{get_plain, wait_for};
+use crate::restore::{SOON, Said, Scene, number, views_of};
+use holdfast_testkit::{get_plain, wait_for};
 use serde_json::Value;
 use std::{
     fs,

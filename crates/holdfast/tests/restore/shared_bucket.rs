@@ -1,7 +1,7 @@
 //! Two clusters that are told one bucket, on a real S3 server that ignores conditions on writes.
 
-use crate::{SOON, Said, Scene};
-use demo::{Process, free_ports, get_plain};
+use crate::restore::{SOON, Said, Scene};
+use holdfast_testkit::{Process, free_ports, get_plain};
 use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
 const PLACE: &str = "s3://backups/log";

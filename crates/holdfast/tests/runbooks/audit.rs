@@ -1,7 +1,10 @@
 //! The page about files of the audit that were taken away: by the real `logrotate`, and from a killed server.
 
-use crate::{At, page::Page, scene::Cluster, scene::SOON, wire};
-use demo::wait_for;
+use crate::runbooks::{At, page::Page};
+use holdfast_testkit::cluster::Cluster;
+use holdfast_testkit::cluster::SOON;
+use holdfast_testkit::cluster::wire;
+use holdfast_testkit::wait_for;
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
@@ -96,6 +99,9 @@ fn denied(cluster: &Cluster, times: usize) {
     let headers = [("authorization", "Bearer hf_guessed")];
     let call = wire::Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };
     for _ in 0..times {
-        assert_eq!(wire::call(cluster.host(0), &call, crate::scene::ANSWER).expect("an answer").status, 401);
+        assert_eq!(
+            wire::call(cluster.host(0), &call, holdfast_testkit::cluster::ANSWER).expect("an answer").status,
+            401
+        );
     }
 }

@@ -1,14 +1,14 @@
 //! Certificates with a real server, a real edge and `pebble`. No instance runs: the edge's 503 page is served over TLS.
 
-use crate::{
+use crate::runbooks::{
     hosts::SOON,
     page::{Machine, Page},
 };
-use demo::{
+use holdfast_rt::{Clock as _, SystemClock};
+use holdfast_testkit::{
     Authority, Cli, Pebble, PebbleOptions, Platform, Process, Role, Target, free_ports, get_blocking,
     image::run, wait_for,
 };
-use rt::{Clock as _, SystemClock};
 use serde_json::Value;
 use std::{fs, path::Path, process::Command, time::Duration};
 
@@ -97,7 +97,7 @@ impl Site {
         let [api_one, api_two, peer_one, peer_two, peer_three] =
             free_ports().expect("ports").map(|port| format!("127.0.0.1:{port}"));
         let (dir, flags) = (self.platform.dir(), self.pebble.flags().join(" "));
-        let steady = crate::scene::STEADY.join(" ");
+        let steady = holdfast_testkit::cluster::STEADY.join(" ");
         let made = self.output(&format!(
             "cluster init --data-dir one --name one --peer {peer_one} --api http://{api_one} {steady}"
         ));
@@ -105,8 +105,11 @@ impl Site {
         fs::write(self.platform.context(), format!("server = '{}'\ntoken = '{token}'", self.platform.url()))
             .expect("a context");
         let mut one = self.start("one", &format!("server --listen {api_one} {flags}"));
-        let is_ready =
-            || demo::get_plain(&api_one, "/health/ready", SOON).ok().filter(|answer| answer.status == 200);
+        let is_ready = || {
+            holdfast_testkit::get_plain(&api_one, "/health/ready", SOON)
+                .ok()
+                .filter(|answer| answer.status == 200)
+        };
         one.wait_until("a leader", SOON, is_ready).expect("it leads");
         let join = |name: &str, data: &Path, peer: &str, api: &str| {
             let secret =
@@ -154,7 +157,7 @@ impl Site {
 fn the_page_about_a_failing_certificate() {
     let (mut site, mut page) = (Site::new(), Page::read("certificate-failing"));
     // The default CA, which is not asked for a name under `.example`.
-    site.serve(&["--acme-directory".into(), server::acme::LETS_ENCRYPT.into()]);
+    site.serve(&["--acme-directory".into(), holdfast_server::acme::LETS_ENCRYPT.into()]);
     site.platform.start_edge().expect("an edge");
     site.declare();
     for line in ["certs", "routes", "status", "apply --yes --no-wait", "doctor"] {

@@ -1,12 +1,9 @@
 //! Pages about configuration.
 
-use crate::{
-    At,
-    page::Page,
-    scene::{ANSWER, Cluster, Made, SOON},
-    wire::Call,
-};
-use demo::{Receiver, wait_for};
+use crate::runbooks::{At, page::Page};
+use holdfast_testkit::cluster::wire::Call;
+use holdfast_testkit::cluster::{ANSWER, Cluster, Made, SOON};
+use holdfast_testkit::{Receiver, wait_for};
 use serde_json::{Value, json};
 use std::net::TcpListener;
 

@@ -1,14 +1,11 @@
 //! Pages about disks of members: full, damaged, rolled back.
 
-use crate::{
-    At,
-    disk::Disk,
-    ledger::{Told, Writers, write},
-    page::Page,
-    scene::{ANSWER, Cluster, NAMES, SOON},
-    wire::{self, Call},
-};
-use demo::wait_for;
+use crate::cluster::disk::Disk;
+use crate::runbooks::{At, page::Page};
+use holdfast_testkit::cluster::ledger::{Told, Writers, write};
+use holdfast_testkit::cluster::wire::{self, Call};
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::wait_for;
 use std::{
     path::{Path, PathBuf},
     process::Command,

@@ -1,7 +1,7 @@
 //! Pages about hosts, agents, edges and what runs: a whole Holdfast with real containers.
 
-use crate::page::{Machine, Page};
-use demo::{
+use crate::runbooks::page::{Machine, Page};
+use holdfast_testkit::{
     Authority, Cli, Manifest, Outcome, Platform, Registry, Role, Running, Target, free_ports, get_blocking,
     get_plain,
     image::{Behaviour, Recipe, build},
@@ -171,7 +171,7 @@ fn the_firewall(site: &mut Site) {
     let tables = site.program("nft").args(["list", "tables", "inet"]).output().expect("nft is installed");
     let tables = String::from_utf8_lossy(&tables.stdout).into_owned();
     let data = site.data(Role::Agent);
-    let table = demo::table_of(Path::new(&data));
+    let table = holdfast_testkit::table_of(Path::new(&data));
     assert!(tables.contains(&table), "the rules outlive the agent: {tables}");
     let mut owner = site.program("nft").arg("-i").stdin(Stdio::piped()).spawn().expect("nft");
     let mut typed = owner.stdin.take().expect("a pipe");
@@ -196,7 +196,7 @@ fn the_firewall(site: &mut Site) {
 fn cut_off(site: &mut Site) {
     let mut page = Page::read("node-cut-off");
     let agent = site.platform.process(Role::Agent).expect("it runs").pid();
-    demo::kill(agent, libc::SIGSTOP);
+    holdfast_testkit::kill(agent, libc::SIGSTOP);
     wait_for("its silence to be seen", SOON, || {
         let said = page.says("look", site, &[]);
         let row = said.lines().find(|line| line.starts_with("agent "))?;
@@ -204,7 +204,7 @@ fn cut_off(site: &mut Site) {
     })
     .expect("it is told");
     page.walk("node", site, &[]);
-    demo::kill(agent, libc::SIGCONT);
+    holdfast_testkit::kill(agent, libc::SIGCONT);
     page.walk("over", site, &[]);
 }
 

@@ -1,6 +1,6 @@
 //! Checks of the pages as a whole.
 
-use crate::page::{Words, filled, folder, steps};
+use crate::runbooks::page::{Words, filled, folder, steps};
 use std::{fs, path::Path};
 
 #[test]

@@ -1,12 +1,9 @@
 //! The page about a majority that is lost: for a while, and for good.
 
-use crate::{
-    At,
-    ledger::{Told, write},
-    page::Page,
-    scene::{Cluster, SOON},
-};
-use demo::wait_for;
+use crate::runbooks::{At, page::Page};
+use holdfast_testkit::cluster::ledger::{Told, write};
+use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::wait_for;
 
 const ALL: [usize; 3] = [0, 1, 2];
 

@@ -1,12 +1,9 @@
 //! Pages about members: who leads, who is down, who lags, who joins.
 
-use crate::{
-    At,
-    ledger::{Told, fresh, write},
-    page::Page,
-    scene::{Cluster, Made, NAMES, SOON},
-};
-use demo::wait_for;
+use crate::runbooks::{At, page::Page};
+use holdfast_testkit::cluster::ledger::{Told, fresh, write};
+use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
+use holdfast_testkit::wait_for;
 use std::fs;
 
 const ALL: [usize; 3] = [0, 1, 2];

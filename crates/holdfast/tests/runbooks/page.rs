@@ -8,7 +8,7 @@
 //!   ```
 //! ```
 
-use demo::Cli;
+use holdfast_testkit::Cli;
 use std::{
     collections::BTreeSet,
     fs,

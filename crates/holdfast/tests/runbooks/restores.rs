@@ -1,10 +1,10 @@
 //! Pages about backups, restores, and nodes that hold plans of the log before.
 
-use crate::{
+use crate::runbooks::{
     hosts::{SOON, Site},
     page::Page,
 };
-use demo::{Role, wait_for};
+use holdfast_testkit::{Role, wait_for};
 use serde_json::Value;
 use std::fs;
 

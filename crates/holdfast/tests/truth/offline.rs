@@ -1,8 +1,8 @@
 //! `cluster fence --data-dir`: on the disk of a member that does not run.
 
 use super::*;
-use rt::{Disk, RealDisk};
-use server::{Ended, Entry, Journal};
+use holdfast_rt::{Disk, RealDisk};
+use holdfast_server::{Ended, Entry, Journal};
 use std::path::Path;
 
 /// No server is contacted: nothing listens there.

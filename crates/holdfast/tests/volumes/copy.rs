@@ -1,7 +1,7 @@
 //! Files go into and out of a volume through the server.
 
-use crate::scene::{Scene, assert_refused, assert_says};
-use demo::{Database, Outcome};
+use crate::volumes::scene::{Scene, assert_refused, assert_says};
+use holdfast_testkit::{Database, Outcome};
 use std::{
     fs,
     io::Write,

@@ -1,10 +1,8 @@
 //! Damaged volumes, row J2 of the failure model; damaged backups; releases that fail.
 
-use crate::{
-    page::Page,
-    scene::{Scene, assert_refused, assert_says, number, text},
-};
-use demo::{Database, Outcome, Session, image::run};
+use crate::runbooks::page::Page;
+use crate::volumes::scene::{Scene, assert_refused, assert_says, number, text};
+use holdfast_testkit::{Database, Outcome, Session, image::run};
 use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command};
 

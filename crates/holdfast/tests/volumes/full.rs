@@ -1,10 +1,8 @@
 //! Full disks and full volumes: row J1 of the failure model.
 
-use crate::{
-    page::Page,
-    scene::{Scene, assert_refused, assert_says},
-};
-use demo::{Database, Outcome, Session};
+use crate::runbooks::page::Page;
+use crate::volumes::scene::{Scene, assert_refused, assert_says};
+use holdfast_testkit::{Database, Outcome, Session};
 
 const APP: &str = "sqlite";
 /// Writes 8 MiB, in blocks that the volume has never used.

@@ -1,10 +1,8 @@
 //! Hosts with volumes that lose power: row F2 of the failure model.
 
-use crate::{
-    page::Page,
-    scene::{Scene, assert_refused, assert_says, number, text},
-};
-use demo::{Database, Outcome, Traffic, VolumeSite, net::Way};
+use crate::runbooks::page::Page;
+use crate::volumes::scene::{Scene, assert_refused, assert_says, number, text};
+use holdfast_testkit::{Database, Outcome, Traffic, VolumeSite, net::Way};
 
 const APP: &str = "postgres";
 

@@ -1,7 +1,7 @@
 //! Databases are killed at random moments of snapshots and backups. `KILLS=200` is the long run.
 
-use crate::scene::{Scene, number, text};
-use demo::{Database, Failure, Numbers, Outcome};
+use crate::volumes::scene::{Scene, number, text};
+use holdfast_testkit::{Database, Failure, Numbers, Outcome};
 use std::{
     hash::{BuildHasher as _, RandomState},
     thread,

@@ -1,8 +1,8 @@
 //! The volumes of `docs/apps.md`, as they stand there: each `verify` command passes for a backup of a running database, and
 //! fails when data is missing from it.
 
-use crate::scene::{Scene, assert_refused};
-use demo::{Outcome, Programs};
+use crate::volumes::scene::{Scene, assert_refused};
+use holdfast_testkit::{Outcome, Programs};
 use std::{fs, path::Path};
 
 /// An image in the manner of the official ones, and what happens to its data.

@@ -1,7 +1,7 @@
 //! Bad input: each is refused with its reason, and nothing is lost.
 
-use crate::scene::{Scene, assert_refused, text};
-use demo::{Database, Outcome};
+use crate::volumes::scene::{Scene, assert_refused, text};
+use holdfast_testkit::{Database, Outcome};
 use std::fs;
 
 const APP: &str = "sqlite";
@@ -80,7 +80,7 @@ fn a_backup_of_another_cluster_needs_its_key_and_an_explicit_word() -> Outcome {
     numbers.check()?;
     assert_eq!(numbers.take().failed, 0, "the app has noticed nothing");
 
-    set_password(demo::VolumeSite::PASSWORD)?;
+    set_password(holdfast_testkit::VolumeSite::PASSWORD)?;
     scene.restore(APP, &[&source[..], &["--foreign"]].concat())?;
     assert_eq!(numbers.ask("select * from theirs")?, ["of the other cluster"]);
     Ok(())

@@ -1,7 +1,7 @@
 //! Backups can be read without Holdfast.
 
-use crate::scene::{Scene, text};
-use demo::{Database, Outcome, image::run};
+use crate::volumes::scene::{Scene, text};
+use holdfast_testkit::{Database, Outcome, image::run};
 use std::process::Command;
 
 #[test]

@@ -1,7 +1,7 @@
-//! What the tests of this binary share. [`demo::VolumeSite`] has the steps, and [`demo::Hosts`] the failures.
+//! What the tests of this binary share. [`holdfast_testkit::VolumeSite`] has the steps, and [`holdfast_testkit::Hosts`] the failures.
 
-use crate::page::Machine;
-use demo::{Cli, Hosts, Outcome, VolumeSite};
+use crate::runbooks::page::Machine;
+use holdfast_testkit::{Cli, Hosts, Outcome, VolumeSite};
 use serde_json::Value;
 use std::{
     ops::{Deref, DerefMut},

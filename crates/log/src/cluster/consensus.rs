@@ -14,11 +14,12 @@ use crate::{
     Authority, Kind,
     wal::{MemberLog, Mistake, epoch_payload, read_epoch},
 };
+use holdfast_rt::{Failpoint, Spawner, TaskHandle};
+use holdfast_types::{Epoch, Index, NodeId, Term, limits};
 use openraft::{
     Config, Raft, ServerState, SnapshotPolicy, StepDownPolicy, async_runtime::watch::WatchReceiver as _,
     errors::ClientWriteError, metrics::RaftServerMetrics, raft::ClientWriteResult,
 };
-use rt::{Failpoint, Spawner, TaskHandle};
 use std::{
     collections::BTreeSet,
     io,
@@ -29,7 +30,6 @@ use tokio::{
     sync::{oneshot, watch},
     time::Instant,
 };
-use types::{Epoch, Index, NodeId, Term, limits};
 
 /// How often a member checks whether it should give up leadership.
 const FITNESS_LOOK: Duration = Duration::from_millis(50);
@@ -79,7 +79,7 @@ impl Start {
             Ok(runtime) => runtime,
             Err(error) => return drop(started.send(Err(error.to_string()))),
         };
-        rt::block_on(&runtime, self.run(started, stopped));
+        holdfast_rt::block_on(&runtime, self.run(started, stopped));
     }
 
     async fn run(self, started: &Started, stopped: oneshot::Receiver<()>) {
@@ -286,7 +286,7 @@ impl Start {
         let mut fenced = fence.is_some() && self.log.fenced().is_some();
         if fenced && replaced {
             let log = Arc::clone(&self.log);
-            match rt::blocking(move || log.lift_fence()).await {
+            match holdfast_rt::blocking(move || log.lift_fence()).await {
                 Ok(Ok(())) => fenced = false,
                 Ok(Err(error)) => tracing::warn!(%error, "the fence of this node could not be lifted"),
                 Err(error) => tracing::warn!(%error, "the fence of this node was not lifted"),

@@ -7,7 +7,8 @@ use super::{
     transport::Alone,
 };
 use crate::wal::Wal;
-use rt::{Disk, SimDisk, ThreadSpawner};
+use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
+use holdfast_types::NodeId;
 use std::{
     path::Path,
     sync::{
@@ -16,7 +17,6 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use types::NodeId;
 
 const DIR: &str = "/log";
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -16,6 +16,7 @@ use crate::{
     wal::Mistake,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use holdfast_types::{DurationMs, EventId, NodeId, Timestamp, limits};
 use openraft::{Raft, ServerState, async_runtime::watch::WatchReceiver as _};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -25,7 +26,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
-use types::{DurationMs, EventId, NodeId, Timestamp, limits};
 
 /// How long a leader may take to report its commit index. Its own disk must have stored the entries
 /// first: at most two syncs, and a disk that needs longer than [`limits::DISK_ANSWERS`] for one counts as
@@ -98,7 +98,7 @@ pub struct Checked {
     pub asked: Instant,
     /// How long the answer took.
     pub took: Duration,
-    /// The steady time ([`rt::Clock::steady`]) when the answer arrived.
+    /// The steady time ([`holdfast_rt::Clock::steady`]) when the answer arrived.
     pub steady: Timestamp,
     /// The answer.
     pub health: Health,

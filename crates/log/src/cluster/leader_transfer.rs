@@ -25,14 +25,14 @@ use super::{
     type_config::{Member, TypeConfig, from_raft_index},
 };
 use crate::Authority;
+use holdfast_rt::Failpoint;
+use holdfast_types::{Epoch, Index, NodeId, limits};
 use openraft::{
     async_runtime::watch::WatchReceiver as _,
     raft::{TransferLeaderRequest, TransferLeaderResponse},
 };
-use rt::Failpoint;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{Epoch, Index, NodeId, limits};
 
 /// How many entries the next leader may lack when writes are paused.
 const NEAR: u64 = 1024;

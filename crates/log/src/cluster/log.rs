@@ -17,12 +17,13 @@ use crate::{
     wal::{DurableState, Fatal, LogStopped, MemberLog, OpenError, Recovered, read_epoch},
 };
 use bytes::Bytes;
+use holdfast_rt::{Disk, Failpoint, Spawner};
+use holdfast_types::{ByteSize, Epoch, EventId, Index, NodeId, Term, limits};
 use openraft::{
     LogId, Membership, Raft,
     async_runtime::watch::WatchReceiver as _,
     raft::{AppendEntriesRequest, AppendEntriesResponse},
 };
-use rt::{Disk, Failpoint, Spawner};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fmt, io,
@@ -34,7 +35,6 @@ use tokio::{
     sync::{oneshot, watch},
     time::Instant,
 };
-use types::{ByteSize, Epoch, EventId, Index, NodeId, Term, limits};
 
 /// The reason stored in an epoch that no operator asked for.
 pub(super) const BY_ITSELF: &[u8] = b"elected";
@@ -69,9 +69,9 @@ pub struct Options {
     /// Options of its write-ahead log.
     pub wal: crate::wal::Options,
     /// Source of the nonce that identifies this start of the member.
-    pub random: Arc<dyn rt::Random>,
+    pub random: Arc<dyn holdfast_rt::Random>,
     /// The clock that it reports to other members.
-    pub clock: Arc<dyn rt::Clock>,
+    pub clock: Arc<dyn holdfast_rt::Clock>,
     /// The rate at which a lagging member is sent entries, in bytes per second.
     pub catch_up: ByteSize,
 }
@@ -84,8 +84,8 @@ impl Default for Options {
             heartbeat: Duration::from_millis(20),
             own: Member::default(),
             wal: crate::wal::Options::default(),
-            random: Arc::new(rt::OsRandom),
-            clock: Arc::new(rt::SystemClock),
+            random: Arc::new(holdfast_rt::OsRandom),
+            clock: Arc::new(holdfast_rt::SystemClock),
             catch_up: limits::CATCH_UP,
         }
     }
@@ -151,9 +151,9 @@ pub(super) struct Inner {
     fence: watch::Sender<Option<Epoch>>,
     pub(super) heard: Mutex<LeaderContacts>,
     pub(super) monitor: Mutex<Monitor>,
-    pub(super) clock: Arc<dyn rt::Clock>,
+    pub(super) clock: Arc<dyn holdfast_rt::Clock>,
     stop: Mutex<Option<oneshot::Sender<()>>>,
-    thread: Mutex<Option<rt::TaskHandle>>,
+    thread: Mutex<Option<holdfast_rt::TaskHandle>>,
 }
 
 /// A handle that the consensus thread holds for a while. If it is the last one, dropping it must not join
@@ -406,7 +406,7 @@ impl ClusterLog {
     ///
     /// # Errors
     /// The disk failed; only the note is missing.
-    pub fn note_committed(&self) -> Result<(), rt::DiskError> {
+    pub fn note_committed(&self) -> Result<(), holdfast_rt::DiskError> {
         self.0.log.note_committed()
     }
 
@@ -428,7 +428,7 @@ impl ClusterLog {
     ///
     /// # Errors
     /// The disk failed; the node may be fenced after a restart.
-    pub fn fence(&self) -> Result<Epoch, rt::DiskError> {
+    pub fn fence(&self) -> Result<Epoch, holdfast_rt::DiskError> {
         let epoch = self.0.log.fence()?;
         self.0.fence.send_replace(Some(epoch));
         Ok(epoch)

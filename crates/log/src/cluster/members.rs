@@ -8,8 +8,9 @@ use super::{
     type_config::{Member, encode_members, from_raft_index},
 };
 use crate::wal::{NewCluster, Position, RecoverError, TruncatedEntries};
+use holdfast_rt::Disk;
+use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use openraft::{ChangeMembers, Membership, ServerState, async_runtime::watch::WatchReceiver as _};
-use rt::Disk;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -18,7 +19,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use types::{Epoch, EventId, Index, NodeId, Term};
 
 /// The state of a cluster as this member knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]

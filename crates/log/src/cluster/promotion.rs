@@ -16,15 +16,15 @@ use super::{
     transport::{Message, TransportError},
     type_config::{Candidate, Leader, TypeConfig, from_raft_index},
 };
+use holdfast_rt::Failpoint;
+use holdfast_types::{Epoch, Index, NodeId, Term};
 use openraft::{
     LogId, ServerState,
     async_runtime::watch::WatchReceiver as _,
     raft::{VoteRequest, VoteResponse},
 };
-use rt::Failpoint;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
-use types::{Epoch, Index, NodeId, Term};
 
 /// The position of a member, as it reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -31,6 +31,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::FutureExt;
+use holdfast_types::{EventId, NodeId, limits};
 use openraft::{
     Raft,
     errors::ClientWriteError,
@@ -40,7 +41,6 @@ use std::{
     collections::VecDeque,
     sync::{Arc, Mutex, Weak},
 };
-use types::{EventId, NodeId, limits};
 
 /// The appends that wait or are in flight, and the authority under which they may be proposed.
 #[derive(Debug, Default)]
@@ -256,7 +256,7 @@ impl Owed {
     }
 
     /// Answers each append in the entry: with its event ids, or with the error.
-    fn answer(&mut self, answer: Result<(EventId, types::Index), AppendError>) {
+    fn answer(&mut self, answer: Result<(EventId, holdfast_types::Index), AppendError>) {
         if std::mem::replace(&mut self.is_settled, true) {
             return;
         }
@@ -303,9 +303,9 @@ mod tests {
         cluster::{Alone, ClusterLog, Options},
         wal::Wal,
     };
-    use rt::{Disk, SimDisk, ThreadSpawner};
+    use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
+    use holdfast_types::{Epoch, Term};
     use std::{path::Path, time::Duration};
-    use types::{Epoch, Term};
 
     fn gate(head: u64) -> ProposalQueue {
         let leader = Leader { term: 3, node: NodeId::from_u128(1) };
@@ -399,7 +399,7 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let dir = Path::new("/log");
         Wal::create(&disk, dir, "test", NodeId::from_u128(1)).expect("creates");
-        let fatal = Box::new(|_: &rt::DiskError| {});
+        let fatal = Box::new(|_: &holdfast_rt::DiskError| {});
         let opened = ClusterLog::open(disk, dir, Options::default(), &ThreadSpawner, Arc::new(Alone), fatal);
         let log = opened.expect("opens").0;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -19,12 +19,13 @@ use crate::{
     wal::{Committed, LogStopped, MemberLog, RawEntry, Vote},
 };
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use holdfast_rt::Failpoint;
+use holdfast_types::{Index, NodeId, Term};
 use openraft::{
     EntryPayload, LogId, Membership, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StoredMembership,
     alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf},
     storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine},
 };
-use rt::Failpoint;
 use std::{
     fmt::Debug,
     io,
@@ -33,7 +34,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::oneshot;
-use types::{Index, NodeId, Term};
 
 /// How many bytes of entries are read at once.
 const SEND_BYTES: usize = 2 << 20;
@@ -110,7 +110,7 @@ impl RaftStorage {
             Some(found) => found,
             None => {
                 let log = Arc::clone(&self.log);
-                let found = rt::blocking(move || {
+                let found = holdfast_rt::blocking(move || {
                     // A read error stops consensus, and then the process.
                     log.entries(from, until, bytes).inspect_err(|error| log.note_damage(error))
                 });
@@ -197,7 +197,7 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
     ) -> Result<Vec<LogId<Leader>>, io::Error> {
         let (first, last) = (from_raft_index(range.start().index), from_raft_index(range.end().index));
         let log = Arc::clone(&self.log);
-        let found = rt::blocking(move || log.leaders(first, last)).await.map_err(broken)?;
+        let found = holdfast_rt::blocking(move || log.leaders(first, last)).await.map_err(broken)?;
         let firsts = found.map_err(broken)?;
         let next = firsts.iter().skip(1).map(|(index, ..)| *index).chain([last.next()]);
         let lasts = firsts
@@ -338,7 +338,7 @@ impl StateMachine {
     /// determines the commit index again after a restart.
     async fn note_committed(&self) -> Result<(), io::Error> {
         let log = Arc::clone(&self.log);
-        match rt::blocking(move || log.note_committed()).await.map_err(broken)? {
+        match holdfast_rt::blocking(move || log.note_committed()).await.map_err(broken)? {
             Err(error) if error.is_no_space() => {
                 tracing::warn!(%error, "how far the log is committed could not be noted");
                 Ok(())
@@ -440,11 +440,11 @@ mod tests {
     use super::*;
     use crate::wal::{Options, RawEntry, Wal};
     use bytes::Bytes;
-    use rt::{Disk, SimDisk, ThreadSpawner};
+    use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
     use std::path::Path;
 
     fn open(disk: &SimDisk) -> Arc<MemberLog> {
-        let fatal = Box::new(|_: &rt::DiskError| {});
+        let fatal = Box::new(|_: &holdfast_rt::DiskError| {});
         let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), Path::new("/log"));
         let opened = MemberLog::open(disk, dir, Options::default(), Bytes::new(), 0, &ThreadSpawner, fatal);
         Arc::new(opened.expect("opens").0)

@@ -11,6 +11,8 @@ use super::{
 use crate::wal::{MemberLog, Options, Wal};
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
+use holdfast_rt::{Disk, RealDisk, ThreadSpawner};
+use holdfast_types::{EventId, NodeId};
 use openraft::{
     EntryPayload, LogId, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError, StoredMembership,
     alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf},
@@ -18,7 +20,6 @@ use openraft::{
     storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine},
     testing::log::{StoreBuilder, Suite},
 };
-use rt::{Disk, RealDisk, ThreadSpawner};
 use std::{
     fmt::Debug,
     io,
@@ -27,7 +28,6 @@ use std::{
     sync::Arc,
     sync::Mutex,
 };
-use types::{EventId, NodeId};
 
 /// Our storage, with the entries before a mark hidden.
 #[derive(Clone)]
@@ -173,7 +173,7 @@ impl StoreBuilder<TypeConfig, Forgetful, Fed, tempfile::TempDir> for Build {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let path = dir.path().join("log");
         Wal::create_member(&disk, &path, "suite", NodeId::from_u128(1)).expect("created");
-        let fatal = Box::new(|error: &rt::DiskError| panic!("{error}"));
+        let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
         let opened = MemberLog::open(disk, &path, Options::default(), Bytes::new(), 0, &ThreadSpawner, fatal);
         let log = opened.expect("opens").0;
         let storage = RaftStorage::new(Arc::new(log));

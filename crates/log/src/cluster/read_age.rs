@@ -8,14 +8,14 @@
 //! All times are those of the requests, not of the answers: this process may have been stopped in between. A suspend of the
 //! machine stops the monotonic clock. It is detected with a clock that continues, and discards what was known. If a
 //! hypervisor pauses the machine, both clocks may stop; then the age is too small until the next health check
-//! ([`types::limits::HEALTH_CHECK`]).
+//! ([`holdfast_types::limits::HEALTH_CHECK`]).
 
 use super::log::{ClusterLog, lock};
 use crate::Head;
+use holdfast_types::{EventId, Index, Timestamp};
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
-use types::{EventId, Index, Timestamp};
 
 /// How many leader answers are remembered while their events are not readable here yet.
 const AWAITED: usize = 64;

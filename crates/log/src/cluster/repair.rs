@@ -21,7 +21,8 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use rt::{Disk, Failpoint};
+use holdfast_rt::{Disk, Failpoint};
+use holdfast_types::{Index, NodeId, limits};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -30,7 +31,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
-use types::{Index, NodeId, limits};
 
 /// A request from a member with a damaged log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -381,7 +381,7 @@ impl ClusterLog {
                 let after: [u8; Head::BYTES] =
                     after.try_into().map_err(|_| "a head of another length".to_owned())?;
                 let (log, after) = (self.clone(), Head::from_bytes(&after));
-                let read = rt::blocking(move || {
+                let read = holdfast_rt::blocking(move || {
                     let log = &log.0.log;
                     let read = log.export(&after, until, limits::REPAIR_PIECE);
                     // This member keeps running. Its next start repairs the record.

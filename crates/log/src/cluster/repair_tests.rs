@@ -15,8 +15,9 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
+use holdfast_rt::{Disk, Fault, SimDisk, SimRandom, ThreadSpawner};
+use holdfast_types::{Index, NodeId, Term};
 use openraft::Membership;
-use rt::{Disk, Fault, SimDisk, SimRandom, ThreadSpawner};
 use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,6 @@ use std::{
     sync::{Arc, Mutex, mpsc},
     time::Duration,
 };
-use types::{Index, NodeId, Term};
 
 const DIR: &str = "/log";
 const ROUNDS: u64 = 150;
@@ -43,7 +43,7 @@ fn share(disk: &SimDisk) -> Arc<dyn Disk> {
 }
 
 fn try_open(disk: &SimDisk) -> Result<MemberLog, OpenError> {
-    let (fatal, founding) = (Box::new(|_: &rt::DiskError| {}), Bytes::new());
+    let (fatal, founding) = (Box::new(|_: &holdfast_rt::DiskError| {}), Bytes::new());
     MemberLog::open(share(disk), Path::new(DIR), small(), founding, 7, &ThreadSpawner, fatal)
         .map(|(log, _)| log)
 }

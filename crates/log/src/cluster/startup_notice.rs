@@ -5,12 +5,12 @@ use super::{
     transport::{Message, Network, NotHeard, TransportError, heard_from},
     type_config::{Member, TypeConfig},
 };
+use holdfast_types::NodeId;
 use openraft::{Raft, async_runtime::watch::WatchReceiver as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use types::NodeId;
 
 /// Announces this start to every other member until each has answered. Never returns.
 pub(super) async fn greet(
@@ -81,12 +81,12 @@ mod tests {
     use crate::wal::{DurableState, Incarnation, MemberLog, Options, Wal};
     use bytes::Bytes;
     use futures_util::{FutureExt as _, future::BoxFuture};
-    use rt::{Disk, SimDisk, ThreadSpawner};
+    use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
+    use holdfast_types::{ByteSize, Epoch, Index, Term};
     use std::{
         path::Path,
         sync::{Arc, Mutex},
     };
-    use types::{ByteSize, Epoch, Index, Term};
 
     const DIR: &str = "/log";
     const PAUSE: Duration = Duration::from_secs(5);
@@ -98,7 +98,7 @@ mod tests {
     fn open(number: u128) -> Arc<MemberLog> {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         Wal::create_member(&disk, Path::new(DIR), "greetings", id(number)).expect("creates");
-        let (options, fatal) = (Options::default(), Box::new(|_: &rt::DiskError| {}));
+        let (options, fatal) = (Options::default(), Box::new(|_: &holdfast_rt::DiskError| {}));
         let dir = Path::new(DIR);
         let opened = MemberLog::open(disk, dir, options, Bytes::new(), number, &ThreadSpawner, fatal);
         Arc::new(opened.expect("opens").0)

@@ -14,6 +14,7 @@ use super::type_config::{LogEntry, Member, TypeConfig, from_raft_index};
 use crate::wal::{DurableState, Incarnation, MemberLog, Stale};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use holdfast_types::{ByteSize, Index, NodeId, Term, limits};
 use openraft::{
     OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     alias::{SnapshotOf, VoteOf},
@@ -27,7 +28,6 @@ use openraft::{
 use serde::{Serialize, de::DeserializeOwned};
 use std::{io, sync::Arc, time::Duration};
 use tokio::time::Instant;
-use types::{ByteSize, Index, NodeId, Term, limits};
 
 /// The version of the message format. Messages of other versions are refused.
 const VERSION: u8 = 3;
@@ -181,7 +181,7 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
         None => {
             let has = DurableState { vote: Term::new(number(42)), entry: Index::new(number(50)) };
             let log = Arc::clone(log);
-            let admitted = rt::blocking(move || log.incarnations().admit(sender, life, has)).await;
+            let admitted = holdfast_rt::blocking(move || log.incarnations().admit(sender, life, has)).await;
             admitted.map_err(|error| TransportError::Lost(error.to_string()))?
         }
     };
@@ -215,7 +215,7 @@ async fn obey_refusal(log: &Arc<MemberLog>, by: NodeId, body: &[u8]) -> NotHeard
     }
     tracing::error!(%by, why, "another member refuses this one");
     let (log, reason) = (Arc::clone(log), why.clone());
-    let _ends_anyway = rt::blocking(move || log.refused(&reason)).await;
+    let _ends_anyway = holdfast_rt::blocking(move || log.refused(&reason)).await;
     NotHeard::Refused(why)
 }
 

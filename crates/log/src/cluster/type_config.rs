@@ -5,6 +5,7 @@
 
 use crate::{Kind, wal::RawEntry};
 use bytes::Bytes;
+use holdfast_types::{EventId, Index, NodeId, Term};
 use openraft::{
     AsyncRuntime, EntryPayload, LogId, Membership, OptionalSend, RaftTypeConfig,
     entry::RaftEntry,
@@ -16,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use std::{
     cmp::Ordering, collections::BTreeMap, convert::Infallible, fmt, future::Future, pin::Pin, time::Duration,
 };
-use types::{EventId, Index, NodeId, Term};
 
 /// The addresses of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -310,8 +310,8 @@ pub struct Runtime(TokioRuntime);
 const NO_WAIT: Duration = Duration::from_micros(50);
 
 impl AsyncRuntime for Runtime {
-    type JoinError = rt::TaskGone;
-    type JoinHandle<T: OptionalSend + 'static> = rt::JoinHandle<T>;
+    type JoinError = holdfast_rt::TaskGone;
+    type JoinHandle<T: OptionalSend + 'static> = holdfast_rt::JoinHandle<T>;
     type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
     type Instant = TokioInstant;
     type TimeoutError = tokio::time::error::Elapsed;
@@ -327,7 +327,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        rt::spawn(future)
+        holdfast_rt::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -337,9 +337,9 @@ impl AsyncRuntime for Runtime {
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
         let now = <TokioInstant as openraft::Instant>::now();
         // Simulated time advances only while all tasks wait.
-        let no_wait = if rt::SimTasks::here().is_some() { Duration::ZERO } else { NO_WAIT };
+        let no_wait = if holdfast_rt::SimTasks::here().is_some() { Duration::ZERO } else { NO_WAIT };
         if deadline <= now + no_wait {
-            return Box::pin(rt::yield_now());
+            return Box::pin(holdfast_rt::yield_now());
         }
         Box::pin(TokioRuntime::sleep_until(deadline))
     }
@@ -363,7 +363,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        match rt::SimTasks::here() {
+        match holdfast_rt::SimTasks::here() {
             Some(tasks) => Rng::Sim(tasks),
             None => Rng::Thread(TokioRuntime::thread_rng()),
         }
@@ -387,7 +387,7 @@ pub enum Rng {
     /// The thread's generator.
     Thread(<TokioRuntime as AsyncRuntime>::ThreadLocalRng),
     /// The simulation's generator.
-    Sim(rt::SimTasks),
+    Sim(holdfast_rt::SimTasks),
 }
 
 impl rand_core::TryRng for Rng {

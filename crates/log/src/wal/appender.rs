@@ -14,9 +14,9 @@ use super::{
     truncated::{self, TruncatedError},
 };
 use crate::{EntryHeader, Head, Kind, ReadError};
-use rt::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
+use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
+use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use std::{ops::Deref, path::Path, sync::Arc};
-use types::{Epoch, EventId, Index, NodeId, Term};
 
 /// Options of the write-ahead log. The defaults suit a server.
 #[derive(Clone, Copy, Debug)]
@@ -162,8 +162,8 @@ impl Wal {
                 return Err(CreateError::Remains { dir: dir.into() });
             }
         }
-        rt::replace_file(&**disk, &first, content)?;
-        rt::replace_file(&**disk, &dir.join(FORMAT), format.encode().as_bytes())?;
+        holdfast_rt::replace_file(&**disk, &first, content)?;
+        holdfast_rt::replace_file(&**disk, &dir.join(FORMAT), format.encode().as_bytes())?;
         Ok(())
     }
 

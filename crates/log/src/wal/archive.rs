@@ -10,9 +10,9 @@ use super::{
 };
 use crate::{Head, ReadError};
 use bytes::Bytes;
-use rt::{Disk, DiskError};
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::EventId;
 use std::path::{Path, PathBuf};
-use types::EventId;
 
 const MAGIC: &[u8; 8] = b"HFARCH\0\x01";
 /// Magic, log id, head before, head after, plain length, plain checksum, checksum of the header.
@@ -144,7 +144,7 @@ fn pack(store: &Store, path: &Path, before: Head, end: Head, used: u64) -> Resul
     let path = archive_path(&store.dir, before.index.next());
     let packed = packed(store.log_id, before, end, &plain).map_err(SealError::Compress)?;
     let archived = Archived::decode(&packed[..HEADER], &path).expect("it was made here");
-    rt::replace_file(disk, &path, &packed)?;
+    holdfast_rt::replace_file(disk, &path, &packed)?;
     if unpack(disk, &archived).map_err(SealError::Verify)? != plain {
         let path = archived.path.clone();
         let why = "it differs from the segment".to_string();

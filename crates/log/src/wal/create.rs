@@ -20,12 +20,12 @@ use super::{
     snapshot,
 };
 use crate::{EntryHeader, Head, Kind, Record, entry};
-use rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_types::{EventId, Index, NodeId};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{EventId, Index, NodeId};
 
 /// A new segment begins when the current one would grow past this size.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -243,7 +243,7 @@ impl NewLog {
         for part in [dir.join(ARCHIVE), dir.join(SNAPSHOTS), dir.clone()] {
             disk.sync_dir(&part)?;
         }
-        rt::replace_file(&*disk, &dir.join(FORMAT), self.format.encode().as_bytes())?;
+        holdfast_rt::replace_file(&*disk, &dir.join(FORMAT), self.format.encode().as_bytes())?;
         Ok(self.head)
     }
 

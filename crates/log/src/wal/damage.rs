@@ -17,9 +17,9 @@ use super::{
 };
 use crate::Head;
 use bytes::Bytes;
-use rt::Disk;
+use holdfast_rt::Disk;
+use holdfast_types::Index;
 use std::{path::Path, sync::Arc};
-use types::Index;
 
 /// Consecutive damaged files of a log.
 #[derive(Clone, Debug)]

@@ -21,12 +21,12 @@ use super::{
     store::Segment,
 };
 use crate::{Head, ReadError};
-use rt::{Disk, DiskError, DiskFile, if_exists};
+use holdfast_rt::{Disk, DiskError, DiskFile, if_exists};
+use holdfast_types::{EventId, Index, NodeId};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{EventId, Index, NodeId};
 
 /// The owner of a log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]

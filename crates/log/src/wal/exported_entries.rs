@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{EntryHeader, Head, ReadError, Record, entry::FIELDS};
 use bytes::{Buf, Bytes};
-use types::{Index, limits};
+use holdfast_types::{Index, limits};
 
 /// The size of everything before the payload.
 const FRONT: usize = FIELDS + 32 + 4;

@@ -10,9 +10,9 @@ use super::{
     format::unchecked,
     preallocated_file::{Content, PreallocatedFile},
 };
-use rt::{Disk, DiskError};
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::{Epoch, NodeId, Term};
 use std::path::Path;
-use types::{Epoch, NodeId, Term};
 
 pub(super) const FENCE: &str = "fence";
 const MAGIC: &[u8; 8] = b"HFFENC\0\x02";

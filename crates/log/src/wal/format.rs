@@ -6,10 +6,10 @@
 
 use super::preallocated_file::{Content, PreallocatedFile};
 use crate::{Chain, Head};
-use rt::{Disk, DiskError, DiskFile, if_exists};
+use holdfast_rt::{Disk, DiskError, DiskFile, if_exists};
+use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
-use types::{Epoch, EventId, Index, NodeId, Term};
 
 /// The version of everything in the directory. Raised when any layout changes.
 ///
@@ -356,7 +356,7 @@ impl Vote {
 pub(super) fn save_mark(disk: &dyn Disk, dir: &Path, head: &Head) -> Result<(), DiskError> {
     let mut body = [0; HEAD];
     put_head(&mut body, head);
-    rt::replace_file(disk, &dir.join(MARK), &checked(MARK_MAGIC, &body))
+    holdfast_rt::replace_file(disk, &dir.join(MARK), &checked(MARK_MAGIC, &body))
 }
 
 /// The stored end. A missing or damaged mark only makes recovery less strict, so it is no error.
@@ -393,7 +393,7 @@ impl CommittedNote {
             body.extend_from_slice(&leader.as_u128().to_le_bytes());
             body.extend_from_slice(payload);
         }
-        rt::replace_file(disk, &dir.join(COMMITTED), &checked(COMMITTED_MAGIC, &body))
+        holdfast_rt::replace_file(disk, &dir.join(COMMITTED), &checked(COMMITTED_MAGIC, &body))
     }
 
     /// Loads the note. It is only a shortcut: if it is missing or damaged, the archive and the snapshots show
@@ -509,7 +509,7 @@ mod tests {
 
     #[test]
     fn a_damaged_vote_is_not_taken_for_none() {
-        let disk = rt::SimDisk::new(1);
+        let disk = holdfast_rt::SimDisk::new(1);
         let dir = Path::new("/log");
         disk.create_dir(dir).expect("creates");
         assert_eq!(Vote::load(&disk, dir).expect("none yet"), Vote::default());
@@ -525,13 +525,13 @@ mod tests {
 
     #[test]
     fn a_vote_of_an_older_program_is_read_and_gets_a_place_of_its_own() {
-        let disk = rt::SimDisk::new(1);
+        let disk = holdfast_rt::SimDisk::new(1);
         let dir = Path::new("/log");
         disk.create_dir(dir).expect("creates");
         let vote = Vote { term: Term::new(9), voted_for: Some(NodeId::from_u128(3)) };
         let body = [&9_u64.to_le_bytes()[..], &[1], &3_u128.to_le_bytes()].concat();
         let old = checked(VOTE_MAGIC_1, &body);
-        rt::replace_file(&disk, &dir.join(VOTE), &old).expect("as it was stored");
+        holdfast_rt::replace_file(&disk, &dir.join(VOTE), &old).expect("as it was stored");
         assert_eq!(Vote::load(&disk, dir).expect("loads"), vote);
         assert_eq!(Vote::settle(&disk, dir).expect("settles"), vote);
         disk.set_capacity(Some(disk.used()));

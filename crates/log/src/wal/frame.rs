@@ -15,7 +15,7 @@
 
 use crate::entry::{self, Chain, EntryHeader, FIELDS, FRAME, Kind};
 use bytes::Bytes;
-use types::{Index, limits};
+use holdfast_types::{Index, limits};
 
 /// The alignment of records.
 pub(super) const ALIGN: usize = 8;

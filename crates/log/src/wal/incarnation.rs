@@ -21,14 +21,14 @@ use super::{
     preallocated_file::{Content, PreallocatedFile},
     recover::OpenError,
 };
-use rt::{Disk, DiskError};
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::{Index, NodeId, Term};
 use std::{
     collections::BTreeMap,
     fmt,
     path::Path,
     sync::{Arc, Mutex, MutexGuard},
 };
-use types::{Index, NodeId, Term};
 
 const FILE: &str = "incarnation";
 const MAGIC: &[u8; 8] = b"HFINCA\0\x02";
@@ -319,7 +319,7 @@ fn decode_1(bytes: &[u8]) -> Option<Known> {
 #[cfg(test)]
 mod tests {
     use super::{super::format::checked, *};
-    use rt::SimDisk;
+    use holdfast_rt::SimDisk;
 
     const DIR: &str = "/log";
 
@@ -429,7 +429,7 @@ mod tests {
         let put = |life: Incarnation| [&life.count.to_le_bytes()[..], &life.nonce.to_le_bytes()].concat();
         let body = [put(life(6, 1)), node.as_u128().to_le_bytes().to_vec(), put(life(3, 2))].concat();
         let path = Path::new(DIR).join(FILE);
-        rt::replace_file(&disk, &path, &checked(MAGIC_1, &body)).expect("as it was stored");
+        holdfast_rt::replace_file(&disk, &path, &checked(MAGIC_1, &body)).expect("as it was stored");
         let incarnations = begun(&disk, 7);
         assert_eq!(incarnations.own(), life(7, 7));
         assert_eq!(incarnations.known(node, life(3, 2)), Some(Ok(())));

@@ -17,13 +17,13 @@ use super::{
 };
 use crate::{EntryHeader, Head, Kind, ReadError};
 use bytes::Bytes;
-use rt::{Disk, DiskError, DiskFile};
+use holdfast_rt::{Disk, DiskError, DiskFile};
+use holdfast_types::{EventId, Index};
 use std::{
     fmt,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{EventId, Index};
 
 /// A problem in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]

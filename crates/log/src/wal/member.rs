@@ -29,7 +29,8 @@ use super::{
 };
 use crate::ReadError;
 use bytes::Bytes;
-use rt::{Disk, DiskError, Spawner, TaskHandle};
+use holdfast_rt::{Disk, DiskError, Spawner, TaskHandle};
+use holdfast_types::{Epoch, Index, NodeId, Term, limits};
 use std::{
     fmt,
     ops::Deref,
@@ -41,7 +42,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::watch;
-use types::{Epoch, Index, NodeId, Term, limits};
 
 /// The log has stopped before an entry was durable. Only a restart shows whether it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -299,7 +299,7 @@ impl MemberLog {
     /// Ends the process because of an error above the log. Reported once.
     pub fn fail(&self, why: &str) {
         let source = std::io::Error::other(why.to_owned());
-        self.shared.fail(&DiskError::new(rt::Operation::Write, &self.store.dir, source));
+        self.shared.fail(&DiskError::new(holdfast_rt::Operation::Write, &self.store.dir, source));
     }
 
     /// Writes the queue, stops the writer and stores the end of the log. Jobs that find no disk space fail

@@ -20,9 +20,9 @@ use super::{
 };
 use crate::{Head, Kind};
 use bytes::Bytes;
-use rt::{Disk, DiskError};
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::{Epoch, Index, NodeId, Term, limits};
 use std::{path::Path, sync::Arc};
-use types::{Epoch, Index, NodeId, Term, limits};
 
 /// The position of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,7 +188,7 @@ fn begin(
     if !new.is_writable() || format.cluster == anew.cluster {
         return Err(RecoverError::Identity);
     }
-    Ok(rt::replace_file(&**disk, &dir.join(FORMAT), new.encode().as_bytes())?)
+    Ok(holdfast_rt::replace_file(&**disk, &dir.join(FORMAT), new.encode().as_bytes())?)
 }
 
 impl Wal {
@@ -223,7 +223,7 @@ impl Wal {
         }
         stale_copy_marker::lift(disk, dir)?;
         let done = Format { recovering: None, ..format.clone() };
-        let finish = || rt::replace_file(disk, &dir.join(FORMAT), done.encode().as_bytes());
+        let finish = || holdfast_rt::replace_file(disk, &dir.join(FORMAT), done.encode().as_bytes());
         Ok(self.spend_reserve(finish)?)
     }
 }

@@ -4,9 +4,9 @@
 //! removes the copies. At most [`limits::QUARANTINE_FILES`] are saved; after that no more repairs are made.
 
 use super::archive;
-use rt::{Disk, DiskError, if_exists};
+use holdfast_rt::{Disk, DiskError, if_exists};
+use holdfast_types::limits;
 use std::path::{Path, PathBuf};
-use types::limits;
 
 const QUARANTINE: &str = "quarantine";
 /// Contains the name of an archived segment that a read found damaged.
@@ -38,7 +38,7 @@ pub(super) fn keep(disk: &dyn Disk, dir: &Path, path: &Path) -> Result<Option<Pa
     let name = path.file_name().expect("a file has a name").to_string_lossy();
     let copy = place.join(format!("{name}.{:08x}", crc32c::crc32c(&bytes)));
     if !disk.exists(&copy)? {
-        rt::replace_file(disk, &copy, &bytes)?;
+        holdfast_rt::replace_file(disk, &copy, &bytes)?;
     }
     disk.sync_dir(&place)?;
     Ok(Some(copy))
@@ -47,7 +47,7 @@ pub(super) fn keep(disk: &dyn Disk, dir: &Path, path: &Path) -> Result<Option<Pa
 /// Marks an archived segment as damaged. A normal start does not read the content of archived segments.
 pub(super) fn suspect(disk: &dyn Disk, dir: &Path, path: &Path) -> Result<(), DiskError> {
     let name = path.file_name().expect("a file has a name").to_string_lossy();
-    rt::replace_file(disk, &dir.join(SUSPECT), name.as_bytes())
+    holdfast_rt::replace_file(disk, &dir.join(SUSPECT), name.as_bytes())
 }
 
 /// The marked segment with its problem, if it is really damaged.

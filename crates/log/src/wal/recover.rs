@@ -30,13 +30,13 @@ use super::{
 };
 use crate::{Head, ReadError};
 use bytes::Bytes;
-use rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_types::{EventId, Index, NodeId};
 use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{EventId, Index, NodeId};
 
 /// The maximum number of entries in a torn write.
 const TORN_ENTRIES: u64 = 1 << 20;

@@ -35,13 +35,13 @@ use super::{
 };
 use crate::Head;
 use bytes::Bytes;
-use rt::{Disk, DiskError, DiskFile, DiskLock, Failpoint, if_exists};
+use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Failpoint, if_exists};
+use holdfast_types::{Index, NodeId, limits};
 use serde::{Deserialize, Serialize};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{Index, NodeId, limits};
 
 const PLACE: &str = "repair";
 /// Exists while damaged files are being replaced, and lists them.
@@ -299,7 +299,7 @@ impl Repair {
         }
         let path = segment_path(&place, first);
         let header = SegmentHeader { log_id: self.log_id, before: self.head };
-        rt::replace_file(&*self.disk, &path, &header.encode())?;
+        holdfast_rt::replace_file(&*self.disk, &path, &header.encode())?;
         self.open = Some((self.disk.open(&path)?.into(), SEGMENT_HEADER as u64));
         self.files.push(part);
         Ok(())
@@ -410,7 +410,7 @@ impl Repair {
             end: self.stretch.is_end.then(|| self.head.to_bytes().to_vec()),
         };
         let body = postcard::to_stdvec(&replacing).expect("names are plain data");
-        rt::replace_file(disk, &self.dir.join(MARKER), &checked(MAGIC, &body))?;
+        holdfast_rt::replace_file(disk, &self.dir.join(MARKER), &checked(MAGIC, &body))?;
         Failpoint::RepairMarked.reached();
         replace(disk, &self.dir)?;
         let entries = (self.stretch.base.index.next(), self.head.index);
@@ -438,8 +438,9 @@ impl Repair {
             };
             let plain = self.disk.read(&path)?;
             let packed = archive::packed(self.log_id, before, end, &plain);
-            let packed = packed.map_err(|error| DiskError::new(rt::Operation::Write, &path, error))?;
-            rt::replace_file(&*self.disk, &packed_path(&self.dir, part.first), &packed)?;
+            let packed =
+                packed.map_err(|error| DiskError::new(holdfast_rt::Operation::Write, &path, error))?;
+            holdfast_rt::replace_file(&*self.disk, &packed_path(&self.dir, part.first), &packed)?;
         }
         Ok(())
     }
@@ -463,7 +464,7 @@ fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
             true => packed_path(dir, part.first),
             false => segment_path(&dir.join(PLACE), part.first),
         };
-        rt::replace_file(disk, &part.path(dir), &disk.read(&from)?)?;
+        holdfast_rt::replace_file(disk, &part.path(dir), &disk.read(&from)?)?;
         Failpoint::RepairReplaced.reached();
     }
     for old in replacing.old.iter().filter(|old| !replacing.new.contains(old)) {

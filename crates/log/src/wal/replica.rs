@@ -23,9 +23,9 @@ use super::{
 };
 use crate::{EntryHeader, Head, Kind, ReadError, Record, entry};
 use bytes::Bytes;
-use rt::DiskError;
+use holdfast_rt::DiskError;
+use holdfast_types::{Index, NodeId, Term};
 use std::{collections::VecDeque, path::Path, sync::Arc};
-use types::{Index, NodeId, Term};
 
 /// How many bytes of recent entries are kept in memory for the other members.
 const HOT_BYTES: usize = 32 << 20;
@@ -558,7 +558,9 @@ impl Wal {
         self.spend_reserve(|| store.note_committed())?;
         // From now on older releases refuse the log.
         let format = Format { version: MEMBER, ..format };
-        Ok(self.spend_reserve(|| rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes()))?)
+        Ok(self.spend_reserve(|| {
+            holdfast_rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())
+        })?)
     }
 }
 

@@ -7,9 +7,9 @@ use super::{
 };
 use crate::{Kind, entry};
 use bytes::Bytes;
-use rt::{Disk, Fault, Random as _, SimDisk, SimRandom};
+use holdfast_rt::{Disk, Fault, Random as _, SimDisk, SimRandom};
+use holdfast_types::{EventId, Index, NodeId, Term};
 use std::{path::Path, sync::Arc};
-use types::{EventId, Index, NodeId, Term};
 
 const DIR: &str = "/log";
 const ROUNDS: u64 = 4000;

@@ -14,12 +14,12 @@ use super::{
     store::Store,
 };
 use crate::{SnapshotError, SnapshotWriter};
-use rt::{DiskError, DiskFile, if_exists};
+use holdfast_rt::{DiskError, DiskFile, if_exists};
+use holdfast_types::EventId;
 use std::{
     io::{self, Write},
     path::Path,
 };
-use types::EventId;
 
 const MAGIC: &[u8; 8] = b"HFSNAP\0\x01";
 const HEADER: usize = 8 + 16 + 8;

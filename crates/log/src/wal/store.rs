@@ -13,14 +13,14 @@ use super::{
 };
 use crate::{Head, ReadError, Record, traits::one_read};
 use bytes::Bytes;
-use rt::{Disk, DiskFile};
+use holdfast_rt::{Disk, DiskFile};
+use holdfast_types::{EventId, Index, limits};
 use std::{
     collections::VecDeque,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 use tokio::sync::watch;
-use types::{EventId, Index, limits};
 
 /// The distance in bytes between two indexed records.
 const MARK_EVERY: u64 = 16 << 10;

@@ -10,9 +10,9 @@ use super::{
     store::Store,
 };
 use crate::{Head, Kind, ReadError};
-use rt::{Disk, DiskError, if_exists};
+use holdfast_rt::{Disk, DiskError, if_exists};
+use holdfast_types::{Index, limits};
 use std::path::{Path, PathBuf};
-use types::{Index, limits};
 
 const ASIDE: &str = "aside";
 const SUFFIX: &str = ".seg";

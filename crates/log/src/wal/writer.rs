@@ -10,7 +10,8 @@ use super::{
     store::Store,
 };
 use futures_util::FutureExt;
-use rt::DiskError;
+use holdfast_rt::DiskError;
+use holdfast_types::{Index, limits};
 use std::{
     collections::VecDeque,
     path::Path,
@@ -24,7 +25,6 @@ use tokio::{
     sync::{Notify, watch},
     time::Instant,
 };
-use types::{Index, limits};
 
 /// The maximum size of a group.
 const GROUP_BYTES: usize = 16 << 20;
@@ -354,7 +354,7 @@ impl Drop for StopOnPanic {
         owed.into_iter().for_each(|job| job.done()(Err(LogStopped)));
         if std::thread::panicking() {
             let source = std::io::Error::other("the writer of the log panicked");
-            self.0.fail(&DiskError::new(rt::Operation::Write, Path::new("log"), source));
+            self.0.fail(&DiskError::new(holdfast_rt::Operation::Write, Path::new("log"), source));
         }
     }
 }

@@ -10,13 +10,13 @@ use holdfast_log::{
     cluster::{Alone, ClusterLog, Options},
     wal::{self, Wal},
 };
-use rt::{Disk, DiskError, ThreadSpawner};
+use holdfast_rt::{Disk, DiskError, ThreadSpawner};
+use holdfast_types::NodeId;
 use std::{
     path::Path,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use types::NodeId;
 
 pub const DIR: &str = "/log";
 

@@ -3,12 +3,10 @@
 //! The suite sees a log only through its trait, from threads of its own; it is for tests and
 //! panics when a promise is broken. Crashes are not its business: the simulator has those.
 
-#![allow(dead_code, reason = "each test takes what it needs of this")]
-
 use bytes::Bytes;
 use holdfast_log::{AppendError, Appended, Batch, Log, ReadError, Record, SnapshotError};
+use holdfast_types::{Epoch, EventId, limits};
 use std::sync::{Arc, Mutex};
-use types::{Epoch, EventId, limits};
 
 /// Makes an empty log.
 pub type New<'a> = &'a dyn Fn() -> Arc<dyn Log>;

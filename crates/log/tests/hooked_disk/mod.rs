@@ -1,6 +1,6 @@
 //! A disk in memory that does something first when a file is written or synced: it waits, or it panics.
 
-use rt::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
+use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
 use std::{fmt, path::Path, sync::Arc};
 
 /// Is told before each write and sync of a file.

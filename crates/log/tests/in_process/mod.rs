@@ -1,19 +1,17 @@
 //! Members of one process: messages are passed in memory, and can be cut off, held up and lost.
 
-#![allow(dead_code, reason = "each test takes what it needs of this")]
-
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::{
     Batch, Log,
     cluster::{ClusterLog, Member, Transport, TransportError},
 };
+use holdfast_types::{NodeId, Term};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use types::{NodeId, Term};
 
 /// For what must come.
 pub const PATIENCE: Duration = Duration::from_secs(20);

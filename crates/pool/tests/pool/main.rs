@@ -6,6 +6,7 @@ mod full_disk;
 mod life;
 
 use holdfast_pool::{Error, Image, Pool, Snapshot};
+use holdfast_types::{ByteSize, VolumeId};
 use std::{
     fs::{self, File},
     io::Write,
@@ -13,7 +14,6 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
 };
-use types::{ByteSize, VolumeId};
 
 const MIB: u64 = 1 << 20;
 const A: VolumeId = VolumeId::from_u128(1);

@@ -2,12 +2,12 @@
 
 use crate::world::*;
 use holdfast_restic::Error;
+use holdfast_types::{Digest, volume::Backup};
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
     path::Path,
 };
-use types::{Digest, volume::Backup};
 
 fn zero_a_block(file: &Path, at: u64) {
     File::options().write(true).open(file).unwrap().write_all_at(&[0; 64], at).unwrap();

@@ -3,6 +3,7 @@
 use crate::world::*;
 use bytes::Bytes;
 use holdfast_restic::{Error, Source, content_hash};
+use holdfast_types::ByteSize;
 use rustic_core::{
     BytesList, CheckOptions, Credentials, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions,
     RusticResult, WriteBackend,
@@ -18,7 +19,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
-use types::ByteSize;
 
 #[test]
 fn restic_and_rustic_read_what_we_wrote() {

@@ -1,7 +1,11 @@
 //! An image, a store, and the `restic` program.
 
 use holdfast_restic::{Error, Repository, Source};
-use rt::SimRandom;
+use holdfast_rt::SimRandom;
+use holdfast_types::{
+    Timestamp, VolumeId,
+    volume::{Backup, BackupStore},
+};
 use std::{
     cell::Cell,
     fs::{self, File},
@@ -12,10 +16,6 @@ use std::{
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
-use types::{
-    Timestamp, VolumeId,
-    volume::{Backup, BackupStore},
-};
 
 pub const MIB: u64 = 1 << 20;
 pub const CLUSTER: &str = "the-cluster";

@@ -4,10 +4,10 @@
 //! line (64 zeroes before the first) and of this line with an empty chain. It is computed over the bytes as stored,
 //! so that readers need not encode JSON like the writer.
 
-use api::{AuditConfirmation, AuditMore, AuditRequest, AuditRow, AuditType, Code, Outcome};
+use holdfast_api::{AuditConfirmation, AuditMore, AuditRequest, AuditRow, AuditType, Code, Outcome};
+use holdfast_types::{Epoch, EventId, NodeId, Timestamp, hex, limits};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use types::{Epoch, EventId, NodeId, Timestamp, hex, limits};
 
 /// The version of the format.
 pub(super) const VERSION: u32 = 2;

@@ -1,8 +1,8 @@
 //! Flood protection: only a limited number of attempts per source and time window is written; the rest is counted.
 
-use api::AuditMore;
+use holdfast_api::AuditMore;
+use holdfast_types::{Timestamp, limits};
 use std::collections::BTreeMap;
-use types::{Timestamp, limits};
 
 /// What to do with an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,11 +5,11 @@
 //! it may be old or unreadable; then a start knows less, but nothing wrong.
 
 use super::segments::Start;
-use rt::{Disk, DiskError};
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::path::Path;
-use types::hex;
 
 const NAME: &str = "head";
 const NEXT: &str = "head.next";

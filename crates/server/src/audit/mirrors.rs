@@ -1,12 +1,12 @@
 //! Copies of the other servers' journals, shown while those servers do not answer.
 
 use super::{Filter, JournalPage};
-use api::AuditRow;
+use holdfast_api::AuditRow;
+use holdfast_types::{EventId, NodeId, Timestamp, limits};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Mutex, PoisonError},
 };
-use types::{EventId, NodeId, Timestamp, limits};
 
 /// The last lines of the other servers' journals, without gaps.
 #[derive(Debug, Default)]

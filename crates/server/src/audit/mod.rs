@@ -39,4 +39,4 @@ pub(crate) use self::{
     recorder::AuditedAttempt,
     redact::{request, scrubbed},
 };
-pub use api::AuditType as Ended;
+pub use holdfast_api::AuditType as Ended;

@@ -2,9 +2,9 @@
 //!
 //! Values that look like secrets are replaced by `[redacted]`. A body that is not JSON is not recorded at all.
 
-use api::AuditRequest;
+use holdfast_api::AuditRequest;
+use holdfast_types::{RequestId, limits};
 use serde_json::Value;
-use types::{RequestId, limits};
 
 /// Replaces a secret.
 const REDACTED: &str = "[redacted]";

@@ -5,9 +5,9 @@ use super::{
     head::Head,
     journal::{JournalError, Verified},
 };
-use rt::Disk;
+use holdfast_rt::Disk;
+use holdfast_types::hex;
 use std::path::{Path, PathBuf};
-use types::hex;
 
 /// The current segment, and its name while it is created.
 pub(super) const NAME: &str = "journal";

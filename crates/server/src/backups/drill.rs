@@ -3,12 +3,12 @@
 
 use super::worker::StepError;
 use crate::core::{Core, StartError};
-use domain::{
+use holdfast_domain::{
     codec,
     view::{self, Views},
 };
-use log::Record;
-use types::{EventId, limits};
+use holdfast_log::Record;
+use holdfast_types::{EventId, limits};
 
 /// Views built from a restored log.
 #[derive(Default)]

@@ -21,16 +21,16 @@ mod scheduler;
 mod worker;
 
 use crate::core::Core;
-use ::backup::{Key, OpenStoreError, Store};
-use domain::BackupStep;
-use log::Log;
+use holdfast_backup::{Key, OpenStoreError, Store};
+use holdfast_domain::BackupStep;
+use holdfast_log::Log;
+use holdfast_rt::{Spawner, ThreadSpawner};
+use holdfast_types::{ByteSize, DurationMs, EventId, Timestamp, limits};
 use parking_lot::Mutex;
-use rt::{Spawner, ThreadSpawner};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf, sync::Arc};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
-use types::{ByteSize, DurationMs, EventId, Timestamp, limits};
 use worker::Worker;
 
 /// The backup settings of a server.
@@ -195,8 +195,8 @@ fn spawn_thread(worker: Worker, stop: CancellationToken) -> std::io::Result<ones
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (sender, ended) = oneshot::channel();
     let task = move || {
-        rt::lower_priority();
-        rt::block_on(&runtime, stop.run_until_cancelled(worker.run()));
+        holdfast_rt::lower_priority();
+        holdfast_rt::block_on(&runtime, stop.run_until_cancelled(worker.run()));
         runtime.shutdown_background();
         let _receiver_gone = sender.send(());
     };

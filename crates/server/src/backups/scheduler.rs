@@ -4,13 +4,13 @@ use super::{
     drill::Verification,
     worker::{StepError, Worker, backoff},
 };
-use ::backup::{BackupError, Reuse};
-use domain::{BackupNote, BackupStep, state::Backups};
-use rt::SystemClock;
+use holdfast_backup::{BackupError, Reuse};
+use holdfast_domain::{BackupNote, BackupStep, state::Backups};
+use holdfast_rt::SystemClock;
+use holdfast_types::{DurationMs, Timestamp, limits};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use types::{DurationMs, Timestamp, limits};
 
 /// The pause after a failed step.
 #[derive(Clone, Copy, Debug, Default)]
@@ -117,7 +117,7 @@ impl Worker {
 
     async fn make(&self, reuse: Reuse) -> Result<Option<BackupNote>, StepError> {
         let (store, settings) = (self.store()?, self.settings());
-        let newest = ::backup::newest(&store, &settings.key, &self.cluster()?).await?;
+        let newest = holdfast_backup::newest(&store, &settings.key, &self.cluster()?).await?;
         let state = self.core.state();
         let before = state.backups.made.as_ref().filter(|made| made.place == settings.place);
         if let (None, Some(before)) = (newest, before) {
@@ -127,7 +127,7 @@ impl Worker {
             )));
         }
         let source = Arc::clone(&self.source);
-        let done = match ::backup::backup(&store, &settings.key, source, &SystemClock, reuse).await {
+        let done = match holdfast_backup::backup(&store, &settings.key, source, &SystemClock, reuse).await {
             Err(error @ BackupError::Verify(_)) => {
                 return Err(StepError { damaged: true, ..StepError::of(&error) });
             }
@@ -140,7 +140,8 @@ impl Worker {
 
     async fn prune(&self) -> Result<Option<BackupNote>, StepError> {
         let (store, settings) = (self.store()?, self.settings());
-        ::backup::prune(&store, &settings.key, &SystemClock, settings.keep, limits::BACKUP_GRACE).await?;
+        holdfast_backup::prune(&store, &settings.key, &SystemClock, settings.keep, limits::BACKUP_GRACE)
+            .await?;
         Ok(None)
     }
 
@@ -159,7 +160,7 @@ impl Worker {
     async fn restore_to_scratch(&self) -> Result<BackupNote, StepError> {
         let (store, settings) = (self.store()?, self.settings());
         let mut proof = Verification::default();
-        let drilled = ::backup::drill(
+        let drilled = holdfast_backup::drill(
             &store,
             &settings.key,
             Arc::clone(&self.disk),
@@ -180,8 +181,8 @@ impl Worker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain::state::{BackupDrilled, BackupMade};
-    use types::EventId;
+    use holdfast_domain::state::{BackupDrilled, BackupMade};
+    use holdfast_types::EventId;
 
     #[test]
     fn what_is_due_is_known_from_the_log_and_the_place() {

@@ -2,12 +2,12 @@
 
 use super::{Backups, Settings};
 use crate::core::Core;
-use ::backup::{ArchiveError, Archiver, Live, Source, Store, VerifyError};
-use domain::{Actor, BackupNote, BackupStep, Command, state::BackupFailed};
-use log::Log;
-use rt::{Disk, RealDisk};
+use holdfast_backup::{ArchiveError, Archiver, Live, Source, Store, VerifyError};
+use holdfast_domain::{Actor, BackupNote, BackupStep, Command, state::BackupFailed};
+use holdfast_log::Log;
+use holdfast_rt::{Disk, RealDisk};
+use holdfast_types::{DurationMs, EventId, Timestamp, limits};
 use std::{error::Error, path::Path, sync::Arc};
-use types::{DurationMs, EventId, Timestamp, limits};
 
 /// Maximum pause after a failed archive step, unless the interval is longer.
 const ARCHIVE_AGAIN: DurationMs = DurationMs::from_secs(10);
@@ -32,7 +32,7 @@ pub(super) struct StepError {
 
 impl StepError {
     pub(super) fn of(error: &dyn Error) -> Self {
-        let mut why = egress::whole(error);
+        let mut why = holdfast_egress::whole(error);
         // The error code of S3.
         if why.contains("RequestTimeTooSkewed") {
             why.insert_str(0, "a clock is wrong, this machine's or the store's: ");
@@ -71,7 +71,7 @@ impl Worker {
 
     /// Runs while this node leads; ends when the log is closed.
     pub(super) async fn run(self) {
-        if let Err(error) = ::backup::clear_drill(&*self.disk, &self.settings().scratch) {
+        if let Err(error) = holdfast_backup::clear_drill(&*self.disk, &self.settings().scratch) {
             tracing::warn!(%error, "cannot remove the files of an earlier drill");
         }
         let worker = &self;

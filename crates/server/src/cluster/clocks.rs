@@ -1,7 +1,7 @@
 //! Warnings about wrong clocks.
 
-use log::Clocks;
-use types::{DurationMs, NodeId, Timestamp, limits};
+use holdfast_log::Clocks;
+use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
 
 const PAGE: &str = "see docs/runbooks/clock-wrong.md";
 

@@ -5,13 +5,13 @@ use super::{
     rpc_messages::{RpcRequest, RpcResponse},
 };
 use crate::core::Core;
-use log::{
+use holdfast_log::{
     Log as _,
     cluster::{HandedOver, TransportError, Unfit},
 };
+use holdfast_types::{NodeId, limits};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use types::{NodeId, limits};
 
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -2,10 +2,10 @@
 //! heartbeat and is not used.
 
 use super::Cluster;
-use log::cluster::Status;
+use holdfast_log::cluster::Status;
+use holdfast_types::{NodeId, limits};
 use std::{collections::BTreeSet, time::Duration};
 use tokio_util::sync::CancellationToken;
-use types::{NodeId, limits};
 
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -102,7 +102,7 @@ fn log_change(cluster: &Cluster, status: &Status, changes: &HealthChange) {
 mod tests {
     use super::*;
     use crate::cluster::membership::tests::{id, status};
-    use types::Index;
+    use holdfast_types::Index;
 
     /// Member 1 of three, which leads and was answered so long ago.
     fn leads(heard: Duration) -> Status {

@@ -18,13 +18,14 @@ use crate::{
     peer::{AdmissionError, Authority, CaError, Identity, ask_to_join},
     secret::Secret,
 };
-use api::Failover;
-use domain::{Actor, ClusterCommand, Command, NewMember, Role};
-use log::{
+use holdfast_api::Failover;
+use holdfast_domain::{Actor, ClusterCommand, Command, NewMember, Role};
+use holdfast_log::{
     cluster::TransportError,
     wal::{CreateError, OpenError, Wal},
 };
-use rt::{Clock, Disk, DiskError, Failpoint, OsRandom, Random, RealDisk, SystemClock};
+use holdfast_rt::{Clock, Disk, DiskError, Failpoint, OsRandom, Random, RealDisk, SystemClock};
+use holdfast_types::{NodeId, RequestId, hex, limits};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{
@@ -33,7 +34,6 @@ use std::{
     str::FromStr,
     sync::Arc,
 };
-use types::{NodeId, RequestId, hex, limits};
 
 /// The version of the join messages.
 const VERSION: u8 = 2;
@@ -157,7 +157,7 @@ pub async fn join(
 ) -> Result<Joined, JoinError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let log = data_dir.join("log");
-    if let Some((cluster, node)) = log::wal::owner(&*disk, &log)? {
+    if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log)? {
         let joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
         let same = Identity::load(data_dir, &cluster, node)?
             .is_some_and(|identity| identity.fingerprint().is_ok_and(|print| print == invitation.authority));
@@ -225,7 +225,7 @@ fn pending(
     }
     let id = RequestId::from_parts(now, OsRandom.u128());
     let text = format!("asked = \"{asked}\"\nrequest = \"{id}\"\n");
-    rt::replace_file(&RealDisk, &path, text.as_bytes())?;
+    holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())?;
     Ok(id)
 }
 
@@ -274,7 +274,7 @@ impl Cluster {
             Actor::System | Actor::Node(_) | Actor::Person(_) => None,
         };
         let found = state.token_hashes.get(&hash).copied().or_else(used);
-        let is_for_members = |id: &types::TokenId| {
+        let is_for_members = |id: &holdfast_types::TokenId| {
             state.tokens.get(id).is_some_and(|token| token.role == Role::MemberJoin && token.hash == hash)
         };
         let join = found.filter(is_for_members).ok_or_else(|| refused(unknown))?;
@@ -329,11 +329,11 @@ mod tests {
         let first = ask(&named("one"), &one);
         assert_eq!(ask(&named("one"), &one), first);
         let file = dir.path().join(FILE);
-        let early = RequestId::from_parts(types::Timestamp::ZERO, 1).to_string();
+        let early = RequestId::from_parts(holdfast_types::Timestamp::ZERO, 1).to_string();
         let kept = std::fs::read_to_string(&file).expect("kept").replace(&first.to_string(), &early);
         std::fs::write(&file, kept).expect("written");
         let first = ask(&named("one"), &one);
-        assert!(first.time() > types::Timestamp::ZERO, "the clock was wrong when it was made");
+        assert!(first.time() > holdfast_types::Timestamp::ZERO, "the clock was wrong when it was made");
         let renamed = ask(&named("two"), &one);
         assert_ne!(renamed, first, "it was refused for its name, say");
         assert_ne!(ask(&named("two"), &other), renamed);

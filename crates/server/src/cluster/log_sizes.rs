@@ -1,12 +1,12 @@
 //! The bytes that the log takes on its disk, by directory.
 
+use holdfast_types::limits;
 use parking_lot::Mutex;
 use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
 use tokio::time::Instant;
-use types::limits;
 
 /// Directories of the log; others are counted as `other`.
 pub(crate) const PARTS: [&str; 6] = ["segments", "archive", "snapshots", "aside", "quarantine", "other"];

@@ -9,16 +9,16 @@ use crate::{
     core::{Answer, Core},
     peer::host_of,
 };
-use domain::{
+use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, state::MemberState as Declared,
 };
-use log::cluster::{ClusterLog, Member, Status};
+use holdfast_log::cluster::{ClusterLog, Member, Status};
+use holdfast_types::{HostName, Index, NodeId, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
-use types::{HostName, Index, NodeId, limits};
 
 /// Maximum time between two passes.
 const TICK: Duration = Duration::from_millis(500);
@@ -273,7 +273,7 @@ async fn announce_address(cluster: &Cluster) {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use types::{EventId, Term};
+    use holdfast_types::{EventId, Term};
 
     pub(in super::super) fn id(number: u128) -> NodeId {
         NodeId::from_u128(number)
@@ -308,7 +308,7 @@ pub(super) mod tests {
             own: id(1),
             quorum_silent: None,
             heard: None,
-            epoch: types::Epoch::new(1),
+            epoch: holdfast_types::Epoch::new(1),
             committed: Index::new(9),
             event: EventId::new(9),
             fenced: None,

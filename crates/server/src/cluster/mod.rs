@@ -40,12 +40,13 @@ use crate::{
     core::Core,
     peer::{Contacts, Identity, PeerTransport, serve},
 };
-use api::Failover;
 use axum::Router;
-use log::{
+use holdfast_api::Failover;
+use holdfast_log::{
     Log as _,
     cluster::{ClusterLog, Member, Transport, TransportError},
 };
+use holdfast_types::{NodeId, limits};
 use parking_lot::Mutex;
 use rpc_messages::{RpcRequest, RpcResponse};
 use std::{
@@ -57,7 +58,6 @@ use std::{
 };
 use tokio::{net::TcpListener, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::{NodeId, limits};
 
 /// This server as a member of its cluster.
 #[derive(Clone)]

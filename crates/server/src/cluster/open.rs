@@ -5,19 +5,19 @@ use super::{
     repair::{DamagedMember, is_alone},
 };
 use crate::peer::{Authority, CaError, Contacts, Identity, PeerTransport};
-use log::{
+use holdfast_log::{
     cluster::{ClusterLog, NotRepaired, OpenClusterError},
     wal::{OpenError as OpenLogError, Wal},
 };
+use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_types::NodeId;
 use parking_lot::Mutex;
-use rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, ThreadSpawner};
 use std::{
     path::Path,
     sync::{Arc, OnceLock},
 };
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
-use types::NodeId;
 
 /// Why a member cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +46,7 @@ pub enum OpenError {
 
 impl OpenError {
     /// The error of the log itself, if that is the cause.
-    pub fn open_error(&self) -> Option<&log::wal::OpenError> {
+    pub fn open_error(&self) -> Option<&holdfast_log::wal::OpenError> {
         match self {
             Self::Log(error) => error.open_error(),
             _ => None,
@@ -80,7 +80,7 @@ impl Cluster {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let dir = data_dir.join("log");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let (name, node) = match log::wal::owner(&*disk, &dir) {
+        let (name, node) = match holdfast_log::wal::owner(&*disk, &dir) {
             Ok(Some(owner)) => owner,
             Ok(None) if settings.as_ref().is_some_and(|settings| settings.joined) => {
                 return Err(OpenError::Joining);
@@ -96,7 +96,7 @@ impl Cluster {
         // After a failed write memory may not match the disk. The process aborts without destructors, and the next
         // start reads what is on the disk.
         let open = || {
-            let fatal = Box::new(|error: &rt::DiskError| {
+            let fatal = Box::new(|error: &holdfast_rt::DiskError| {
                 tracing::error!(%error, "the log's disk failed; this process stops now");
                 std::process::abort();
             });

@@ -1,5 +1,5 @@
 //! Repairs a damaged log from other members. Until that is done the member only reports its progress. See
-//! [`log::cluster::repair()`].
+//! [`holdfast_log::cluster::repair()`].
 
 use super::{
     Cluster, OpenError, Settings,
@@ -9,15 +9,15 @@ use super::{
 use crate::peer::{Contacts, Membership, PeerTransport, RequestHandler, Tls, serve};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use log::{
+use holdfast_log::{
     cluster::{Answer, Member, NotRepaired, Others, Question, Transport, TransportError},
     wal::Options,
 };
-use rt::{Clock, Disk};
+use holdfast_rt::{Clock, Disk};
+use holdfast_types::{NodeId, limits};
 use std::{path::Path, sync::Arc};
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::sync::CancellationToken;
-use types::{NodeId, limits};
 
 /// The state that a member reports during a repair.
 const REPAIRING: &str = "repairing";
@@ -77,7 +77,7 @@ impl DamagedMember<'_> {
             None => None,
         };
         let others = RepairSource { transport: self.transport.clone(), progress: repairing.clone() };
-        let repair = log::cluster::repair(self.disk, self.dir, self.options, &others);
+        let repair = holdfast_log::cluster::repair(self.disk, self.dir, self.options, &others);
         let repaired = repairing.stop.run_until_cancelled(repair).await;
         stop.cancel();
         if let Some(server) = server
@@ -168,7 +168,7 @@ impl Cluster {
     /// A message about damage that was repaired here.
     pub fn damage_warning(&self) -> Option<String> {
         let dir = self.0.data_dir.join("log");
-        let kept = log::wal::quarantined(&rt::RealDisk, &dir).unwrap_or_default().len();
+        let kept = holdfast_log::wal::quarantined(&holdfast_rt::RealDisk, &dir).unwrap_or_default().len();
         (kept > 0).then(|| {
             format!(
                 "its log was damaged: {kept} damaged files are kept in {}; look at the disk, then move them away",

@@ -2,11 +2,11 @@
 
 use super::Cluster;
 use crate::backups;
-use log::Log;
-use rt::{Disk, RealDisk};
+use holdfast_log::Log;
+use holdfast_rt::{Disk, RealDisk};
+use holdfast_types::{Epoch, EventId, Index, Term, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
-use types::{Epoch, EventId, Index, Term, Timestamp};
 
 /// The status of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,10 +15,10 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use log::cluster::TransportError;
+use holdfast_log::cluster::TransportError;
+use holdfast_types::{NodeId, limits};
 use std::time::Duration;
 use tower::ServiceExt;
-use types::{NodeId, limits};
 
 impl RequestHandler for Cluster {
     fn receive(&self, message: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
@@ -87,7 +87,7 @@ impl Cluster {
 
     /// Admits a member if this one leads, and asks the leader otherwise.
     async fn forward_join(&self, join: Bytes) -> Result<Bytes, AdmissionError> {
-        if log::Log::authority(self.log()).borrow().is_some() {
+        if holdfast_log::Log::authority(self.log()).borrow().is_some() {
             return self.admit(&join).await.map(Bytes::from);
         }
         let Some(leader) = self.leader() else {
@@ -179,8 +179,8 @@ mod tests {
     use super::*;
     use crate::{audit::Audit, cluster::Services, core::Core};
     use axum::{Router, routing::get};
-    use log::MemoryLog;
-    use rt::{OsRandom, SystemClock};
+    use holdfast_log::MemoryLog;
+    use holdfast_rt::{OsRandom, SystemClock};
     use std::sync::Arc;
     use tokio::{runtime::Handle, sync::Notify};
 

@@ -6,9 +6,9 @@
 use super::report::MemberReport;
 use crate::audit::JournalRequest;
 use bytes::Bytes;
-use log::cluster::{Answer, Member, Question, TransportError};
+use holdfast_log::cluster::{Answer, Member, Question, TransportError};
+use holdfast_types::{Epoch, NodeId};
 use serde::{Deserialize, Serialize};
-use types::{Epoch, NodeId};
 
 /// The first byte.
 const MARK: u8 = 0xc1;

@@ -3,16 +3,16 @@
 //! Written by `holdfast cluster init` and `join`. Without it the server is a cluster of one that listens for no
 //! others.
 
-use api::Failover;
-use log::cluster::Member;
-use rt::{Disk, RealDisk};
+use holdfast_api::Failover;
+use holdfast_log::cluster::Member;
+use holdfast_rt::{Disk, RealDisk};
+use holdfast_types::{HostName, Name};
 use serde::{Deserialize, Serialize};
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
-use types::{HostName, Name};
 
 /// The file name.
 pub(super) const FILE: &str = "member.toml";
@@ -117,7 +117,7 @@ impl Settings {
         let text = toml::to_string(self).expect("settings are plain data");
         let file = |source| SettingsError::File { path: path.clone(), source };
         RealDisk.create_dir(data_dir).map_err(|error| file(error.source))?;
-        rt::replace_file(&RealDisk, &path, text.as_bytes()).map_err(|error| file(error.source))
+        holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes()).map_err(|error| file(error.source))
     }
 
     /// Validates the settings.
@@ -165,17 +165,17 @@ impl Settings {
     }
 
     /// The options of the replicated log.
-    pub(super) fn options(&self) -> log::cluster::Options {
+    pub(super) fn options(&self) -> holdfast_log::cluster::Options {
         let [least, most] = self.election_ms.map(Duration::from_millis);
-        log::cluster::Options {
+        holdfast_log::cluster::Options {
             failover: match self.failover {
-                Failover::Automatic => log::cluster::Failover::Automatic,
-                Failover::Operator => log::cluster::Failover::Operator,
+                Failover::Automatic => holdfast_log::cluster::Failover::Automatic,
+                Failover::Operator => holdfast_log::cluster::Failover::Operator,
             },
             election: (least, most),
             heartbeat: least * 2 / 15,
             own: self.member(),
-            ..log::cluster::Options::default()
+            ..holdfast_log::cluster::Options::default()
         }
     }
 }

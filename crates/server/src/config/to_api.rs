@@ -1,19 +1,19 @@
 //! Converts configuration from the domain to the API.
 
 use crate::roles;
-use api::{
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_api::{
     ByWhom, NamespaceRow, NamespaceSettings, PublicationRow, PutBody, ReviewersBody, ValueBody, ValueRow,
     VersionRow,
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use domain::{
+use holdfast_domain::{
     State,
     config::{Put, Reviewers, Value, Who},
     state::{Entry, Namespace, Policy},
     view::{self, Became},
 };
+use holdfast_types::{ByteSize, ConfigKey, NamespaceId, NamespacePath, ValueKind, hex};
 use serde_json::Value as Json;
-use types::{ByteSize, ConfigKey, NamespaceId, NamespacePath, ValueKind, hex};
 
 /// A namespace with its own and its effective settings.
 pub(crate) fn namespace(state: &State, id: NamespaceId, found: &Namespace) -> NamespaceRow {

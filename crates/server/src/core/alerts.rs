@@ -1,12 +1,12 @@
 //! Alerts about conditions that are normal for a moment: links that are down, and drains that wait.
 
 use crate::heartbeats::Heartbeats;
-use domain::{
+use holdfast_domain::{
     Alert, State,
     plan::{self, Observed, Step},
 };
+use holdfast_types::{NodeId, Timestamp, limits};
 use parking_lot::Mutex;
-use types::{NodeId, Timestamp, limits};
 
 /// Since when a condition has lasted.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ pub(super) fn links_down(
     let mut texts = Vec::new();
     for (id, node) in &state.nodes {
         let Some(report) = heartbeats.faulty_tunnel(*id).filter(|_| is_heard(id)) else { continue };
-        let error = report.error.filter(|error| error != api::OverlayReport::OUTSIDE);
+        let error = report.error.filter(|error| error != holdfast_api::OverlayReport::OUTSIDE);
         texts.extend(error.map(|error| format!("{} has no tunnel: {error}", node.name)));
         for link in report.links.iter().filter(|link| !link.is_up()) {
             if state.node_names.get(&link.peer).is_some_and(is_heard) {
@@ -68,12 +68,12 @@ pub(super) fn links_down(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::{Link, OverlayReport};
-    use domain::{
+    use holdfast_api::{Link, OverlayReport};
+    use holdfast_domain::{
         Actor, Command, Envelope, Event, SchedulerCommand,
         plan::{NodeStatus, RoleStatus},
     };
-    use types::{ByteSize, DurationMs, Epoch, MilliCpu, TokenId, plan::Capacity};
+    use holdfast_types::{ByteSize, DurationMs, Epoch, MilliCpu, TokenId, plan::Capacity};
 
     const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
     const NODES: [(NodeId, &str); 2] = [(NodeId::from_u128(1), "a"), (NodeId::from_u128(2), "b")];

@@ -1,9 +1,9 @@
 //! The result of a command, and the channel that returns it.
 
-use domain::{Done, Envelope};
+use holdfast_domain::{Done, Envelope};
+use holdfast_types::EventId;
 use std::{any::Any, sync::Arc};
 use tokio::sync::oneshot;
-use types::EventId;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! Raises the event format once every member can read it. Members are upgraded one by one.
 
 use super::Core;
-use domain::{Actor, ClusterCommand, Command};
+use holdfast_domain::{Actor, ClusterCommand, Command};
+use holdfast_types::limits;
 use std::time::Duration;
-use types::limits;
 
 /// Interval between checks.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -1,9 +1,9 @@
 //! Counters of the log's writer, for `/metrics`. Counting never blocks.
 
 use super::Answer;
-use log::AppendError;
+use holdfast_log::AppendError;
+use holdfast_rt::metrics::Histogram;
 use parking_lot::Mutex;
-use rt::metrics::Histogram;
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering::Relaxed},

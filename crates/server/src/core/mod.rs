@@ -29,17 +29,18 @@ pub use time::Clocks;
 
 use crate::{encryption::Keyring, heartbeats::Heartbeats};
 use answer::Responder;
-use domain::{
+use futures_util::{StreamExt, stream::FuturesOrdered};
+use group_commit::GroupCommit;
+use holdfast_domain::{
     Actor, Command, Envelope, State, codec,
     state::{ForeignReason, PlanOrigin},
     view::Views,
 };
-use futures_util::{StreamExt, stream::FuturesOrdered};
-use group_commit::GroupCommit;
-use log::{AppendError, Authority, Log};
+use holdfast_log::{AppendError, Authority, Log};
+use holdfast_rt::Failpoint;
+use holdfast_types::{EventId, NodeId, RequestId, Timestamp, history::Held, limits};
 use metrics::Metrics;
 use parking_lot::{Mutex, RwLock};
-use rt::Failpoint;
 use sequencer::{Decided, Proposal, Sequencer};
 use std::sync::{
     Arc, OnceLock,
@@ -50,7 +51,6 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use types::{EventId, NodeId, RequestId, Timestamp, history::Held, limits};
 use views::RecentBatches;
 
 /// Minimum number of events between two snapshots. The interval also grows with the number of remembered requests, so
@@ -71,7 +71,7 @@ const REPLAY_PAGE: usize = 4096;
 pub enum StartError {
     /// The log cannot be read.
     #[error("the log cannot be read")]
-    Read(#[from] log::ReadError),
+    Read(#[from] holdfast_log::ReadError),
     /// An event cannot be understood.
     #[error("the log has events that this release cannot read; it was written by a newer one or is damaged")]
     Decode(#[from] codec::Error),
@@ -91,8 +91,8 @@ type Waiting = (Proposal, Responder);
 
 struct Shared {
     log: Arc<dyn Log>,
-    clock: Arc<dyn rt::Clock>,
-    random: Arc<dyn rt::Random>,
+    clock: Arc<dyn holdfast_rt::Clock>,
+    random: Arc<dyn holdfast_rt::Random>,
     queue: mpsc::Sender<Waiting>,
     state: RwLock<Arc<State>>,
     applied: watch::Sender<EventId>,
@@ -140,8 +140,8 @@ impl Core {
     /// The log cannot be read or decoded completely.
     pub fn open(
         log: Arc<dyn Log>,
-        clock: Arc<dyn rt::Clock>,
-        random: Arc<dyn rt::Random>,
+        clock: Arc<dyn holdfast_rt::Clock>,
+        random: Arc<dyn holdfast_rt::Random>,
     ) -> Result<(Self, Driver), StartError> {
         // Read once: others may write meanwhile, and state and views must start at the same event.
         let head = log.head().event;
@@ -327,7 +327,7 @@ impl Core {
     }
 
     /// The durable head of the log.
-    pub fn head(&self) -> log::Head {
+    pub fn head(&self) -> holdfast_log::Head {
         self.0.log.head()
     }
 
@@ -336,7 +336,7 @@ impl Core {
         &self.0.heartbeats
     }
 
-    /// Monotonic time, for ages and timeouts in memory: [`rt::Clock::steady`].
+    /// Monotonic time, for ages and timeouts in memory: [`holdfast_rt::Clock::steady`].
     pub fn steady(&self) -> Timestamp {
         self.0.clock.steady()
     }
@@ -349,13 +349,13 @@ impl Core {
     }
 
     /// The heartbeats of nodes, and the time to compare them with.
-    pub fn observed(&self) -> (domain::plan::Observed, Timestamp) {
+    pub fn observed(&self) -> (holdfast_domain::plan::Observed, Timestamp) {
         let now = self.heartbeat_time();
         (self.heartbeats().snapshot(), now)
     }
 
     /// The random number generator.
-    pub fn random(&self) -> &dyn rt::Random {
+    pub fn random(&self) -> &dyn holdfast_rt::Random {
         self.0.random.as_ref()
     }
 
@@ -415,7 +415,7 @@ impl Core {
     }
 
     /// Why the log's disk counts as hanging: it has not answered for longer than `bound`.
-    pub(crate) fn disk_hangs(&self, bound: types::DurationMs) -> Option<String> {
+    pub(crate) fn disk_hangs(&self, bound: holdfast_types::DurationMs) -> Option<String> {
         let silent = self.0.log.disk_silent().filter(|silent| *silent > std::time::Duration::from(bound))?;
         Some(format!("the disk of this server's log has not answered for {} s", silent.as_secs()))
     }
@@ -524,9 +524,9 @@ struct InFlight {
 impl Driver {
     /// Decides, writes, publishes and answers commands until shutdown, then finishes what is in flight.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        let views = rt::spawn(views::follow(self.core.clone(), shutdown.clone()));
-        let time = rt::spawn(time::watch(self.core.clone()));
-        let format = rt::spawn(event_format::raise(self.core.clone()));
+        let views = holdfast_rt::spawn(views::follow(self.core.clone(), shutdown.clone()));
+        let time = holdfast_rt::spawn(time::watch(self.core.clone()));
+        let format = holdfast_rt::spawn(event_format::raise(self.core.clone()));
         let mut authority = self.core.0.log.authority();
         let mut waiting: Vec<Waiting> = Vec::new();
         loop {

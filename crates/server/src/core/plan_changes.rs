@@ -1,11 +1,11 @@
 //! Wakes only those streams and long polls of nodes that a new state concerns.
 
 use super::Core;
-use domain::{State, overlay};
+use holdfast_domain::{State, overlay};
+use holdfast_types::{NodeId, plan::NodeRole};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
-use types::{NodeId, plan::NodeRole};
 
 /// One signal for each kind of plan that all nodes share, and one for each agent that has asked.
 #[derive(Debug, Default)]

@@ -10,14 +10,15 @@ use super::{
     sequencer::Proposal,
     watchdog::Watchdog,
 };
-use domain::{
+use futures_util::future::join_all;
+use holdfast_domain::{
     Actor, Alert, Command, InstanceCommand, State,
     certificates::{CertificateCommand, is_untidy},
     plan::{self, Observed, Step},
     state::RouteState,
 };
-use futures_util::future::join_all;
-use rt::Failpoint;
+use holdfast_rt::Failpoint;
+use holdfast_types::{ChangeId, EnvId, EventId, Timestamp, limits};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -25,7 +26,6 @@ use tokio::{
     time::{Interval, MissedTickBehavior},
 };
 use tokio_util::sync::CancellationToken;
-use types::{ChangeId, EnvId, EventId, Timestamp, limits};
 
 /// Maximum time between two passes of the rollout reconciler.
 const TICK: Duration = Duration::from_millis(500);
@@ -346,13 +346,13 @@ async fn propose(core: &Core, steps: Vec<Step>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain::{
+    use holdfast_domain::{
         ClusterCommand, NewToken, RequestCommand,
         config::{ChangeStep, ConfigCommand, Edit, Inherits, Put, Value},
     };
-    use rt::{Clock, OsRandom, SimClock};
+    use holdfast_rt::{Clock, OsRandom, SimClock};
+    use holdfast_types::{DurationMs, Name, ValueKind};
     use tokio::sync::Notify;
-    use types::{DurationMs, Name, ValueKind};
 
     fn name(text: &str) -> Name {
         text.parse().expect("a name")
@@ -361,7 +361,7 @@ mod tests {
     #[tokio::test]
     async fn a_reconciler_that_waits_for_an_answer_stops_when_it_is_told_to() {
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
-        let log = Arc::new(log::MemoryLog::new());
+        let log = Arc::new(holdfast_log::MemoryLog::new());
         let (core, _never_run) = Core::open(log, clock, Arc::new(OsRandom)).expect("a sound log");
         let (shutdown, submissions) = (CancellationToken::new(), Arc::new(Notify::new()));
         let tell = Arc::clone(&submissions);
@@ -381,8 +381,8 @@ mod tests {
     }
 
     /// A core with a change of `shop` that is approved, and the task that writes for it.
-    async fn approved(clock: &Arc<SimClock>, log: &Arc<log::MemoryLog>) -> (Core, ChangeId) {
-        let log: Arc<dyn log::Log> = log.clone();
+    async fn approved(clock: &Arc<SimClock>, log: &Arc<holdfast_log::MemoryLog>) -> (Core, ChangeId) {
+        let log: Arc<dyn holdfast_log::Log> = log.clone();
         let (core, driver) = Core::open(log, clock.clone(), Arc::new(OsRandom)).expect("a sound log");
         tokio::spawn(driver.run(CancellationToken::new()));
         let owner = NewToken { name: name("first"), hash: [1; 32], expires: None };
@@ -425,7 +425,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_scheduled_change_is_published_once_when_its_time_has_come_and_not_before() {
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
-        let log = Arc::new(log::MemoryLog::new());
+        let log = Arc::new(holdfast_log::MemoryLog::new());
         let (core, change) = approved(&clock, &log).await;
         let (hour, shutdown) = (DurationMs::from_secs(3600), CancellationToken::new());
         let running = tokio::spawn(publish_scheduled(core.clone(), shutdown.clone()));
@@ -449,7 +449,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_came_due_while_no_server_ran_is_published_by_the_next_one() {
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
-        let log = Arc::new(log::MemoryLog::new());
+        let log = Arc::new(holdfast_log::MemoryLog::new());
         let (core, change) = approved(&clock, &log).await;
         let at = Some(clock.now().plus(DurationMs::from_secs(60)));
         step(&core, change, ChangeStep::Schedule { at }).await;

@@ -3,15 +3,15 @@
 
 use super::Core;
 use crate::encryption::{AssociatedData, DataKey, KeyError, Keyring};
-use domain::{
+use holdfast_domain::{
     Actor, Command, State,
     config::{ChangeStep, ConfigCommand, Edit, Put, Value},
     secrets::{KeyName, Sealed, SecretsCommand},
     state::RegistryLogin,
 };
-use rt::Failpoint;
+use holdfast_rt::Failpoint;
+use holdfast_types::{ConfigKey, NamespaceId, OrgId, ValueKind, registry::Credential};
 use std::sync::Arc;
-use types::{ConfigKey, NamespaceId, OrgId, ValueKind, registry::Credential};
 
 /// The result of wrapping the data keys again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,9 +12,11 @@
 //! - A batch always fits into the log: the size of one command's events is bounded.
 
 use super::Answer;
-use domain::{Actor, Command, Context, Envelope, Event, Handled, Rejection, State, Verdict, codec, handle};
-use log::Batch;
-use types::{Epoch, EventId, RequestId, Timestamp, limits};
+use holdfast_domain::{
+    Actor, Command, Context, Envelope, Event, Handled, Rejection, State, Verdict, codec, handle,
+};
+use holdfast_log::Batch;
+use holdfast_types::{Epoch, EventId, RequestId, Timestamp, limits};
 
 /// A command in the queue.
 #[derive(Clone, Debug)]
@@ -182,12 +184,12 @@ fn repeated(verdict: Verdict, event: EventId) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain::{
+    use holdfast_domain::{
         ClusterCommand, NewToken,
         config::{ConfigCommand, Edit, Inherits, Put, Value},
     };
+    use holdfast_types::ValueKind;
     use std::sync::Arc;
-    use types::ValueKind;
 
     fn begin(cluster: String) -> Proposal {
         let owner = NewToken { name: "owner".parse().expect("a name"), hash: [1; 32], expires: None };

@@ -2,10 +2,10 @@
 //!
 //! A snapshot only saves time: one of another version is ignored and the whole log is replayed.
 
-use domain::State;
-use log::Log;
+use holdfast_domain::State;
+use holdfast_log::Log;
+use holdfast_types::{EventId, limits};
 use std::io;
-use types::{EventId, limits};
 
 /// Incremented whenever the shape of [`State`] changes. A new format of events usually comes with new state.
 const VERSION: u8 = 14 + limits::EVENT_FORMAT as u8;

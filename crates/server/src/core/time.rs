@@ -9,10 +9,10 @@
 //! the leader corrects the log's time once the clocks agree and run steadily.
 
 use super::{Core, StartError, replay};
-use domain::{Actor, ClusterCommand, Command, Event, Spent};
+use holdfast_domain::{Actor, ClusterCommand, Command, Event, Spent};
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
-use types::{DurationMs, EventId, RequestId, Timestamp, limits};
 
 /// Interval between checks of the clocks.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Clocks {
     /// The clocks of all members.
-    pub all: log::Clocks,
+    pub all: holdfast_log::Clocks,
     /// The time of the newest event.
     pub log: Timestamp,
 }
@@ -90,15 +90,15 @@ impl Core {
         Clocks { all: self.read_clocks(), log: self.state().at }
     }
 
-    fn read_clocks(&self) -> log::Clocks {
-        self.0.log.clocks().unwrap_or_else(|| log::Clocks::of_one(self.0.clock.now()))
+    fn read_clocks(&self) -> holdfast_log::Clocks {
+        self.0.log.clocks().unwrap_or_else(|| holdfast_log::Clocks::of_one(self.0.clock.now()))
     }
 
     /// Waits, with a timeout, until a majority's clocks are known: after a start a member knows only its own. Returns
     /// whether they are.
     pub(crate) async fn wait_for_clocks(&self) -> bool {
         let learns = async {
-            while matches!(self.read_clocks(), log::Clocks { time: None, is_mixed: false, .. }) {
+            while matches!(self.read_clocks(), holdfast_log::Clocks { time: None, is_mixed: false, .. }) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
@@ -170,7 +170,7 @@ fn log_changes(clocks: &Clocks, logged: &mut Logged) {
 async fn correct_log_time(core: &Core) {
     let (from, to) = (core.state().at, core.clocks().time());
     let looking = core.clone();
-    let spent = match rt::blocking(move || forgotten_requests(&looking, to)).await {
+    let spent = match holdfast_rt::blocking(move || forgotten_requests(&looking, to)).await {
         Ok(Ok(spent)) => spent,
         Ok(Err(error)) => return tracing::error!(%error, "the log's time cannot be corrected"),
         // Shutdown.

@@ -1,11 +1,11 @@
 //! Updates the views from the log.
 
 use super::{Core, StartError};
-use domain::Envelope;
+use holdfast_domain::Envelope;
+use holdfast_types::{EventId, limits};
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use types::{EventId, limits};
 
 /// Maximum number of kept batches.
 const KEPT: usize = 8;

@@ -5,13 +5,13 @@
 //! again from the newest state after a backoff.
 
 use super::Core;
-use domain::{Actor, Alert, Command, SchedulerCommand, plan::backoff};
+use holdfast_domain::{Actor, Alert, Command, SchedulerCommand, plan::backoff};
+use holdfast_types::limits;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 use tokio::time::{Instant, timeout};
-use types::limits;
 
 /// A planner is waited for in steps of this length, so that a pause of the whole process counts as one step.
 const STEP: Duration = Duration::from_secs(1);

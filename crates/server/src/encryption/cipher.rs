@@ -1,10 +1,10 @@
 //! AES-256-GCM with a random nonce. The place of a value is the associated data, so it decrypts nowhere else.
 
 use super::KeyError;
-use domain::secrets::{KeyName, Sealed, Wrapped};
+use holdfast_domain::secrets::{KeyName, Sealed, Wrapped};
+use holdfast_types::{ConfigKey, EnvId, NamespaceId, OrgId, SecretKey};
 use ring::{aead, hkdf};
 use std::fmt;
-use types::{ConfigKey, EnvId, NamespaceId, OrgId, SecretKey};
 
 /// Bytes of a nonce.
 const NONCE: usize = 12;
@@ -52,7 +52,7 @@ impl Cipher {
         Self(aead::LessSafeKey::new(key))
     }
 
-    fn seal(&self, random: &dyn rt::Random, place: &[u8], plain: &[u8]) -> Vec<u8> {
+    fn seal(&self, random: &dyn holdfast_rt::Random, place: &[u8], plain: &[u8]) -> Vec<u8> {
         let dice = random.u128().to_le_bytes();
         let nonce: [u8; NONCE] = dice[..NONCE].try_into().expect("a range of twelve bytes");
         let mut sealed = Vec::with_capacity(NONCE + plain.len() + aead::AES_256_GCM.tag_len());
@@ -101,7 +101,12 @@ impl MasterKey {
     }
 
     /// Wraps the data key of an environment, or that of the cluster.
-    pub(crate) fn wrap(&self, random: &dyn rt::Random, env: Option<EnvId>, key: &DataKey) -> Wrapped {
+    pub(crate) fn wrap(
+        &self,
+        random: &dyn holdfast_rt::Random,
+        env: Option<EnvId>,
+        key: &DataKey,
+    ) -> Wrapped {
         let sealed = self.cipher.seal(random, &key_place(env), &key.bytes);
         Wrapped { by: self.name, key: sealed.into() }
     }
@@ -137,7 +142,7 @@ impl DataKey {
     }
 
     /// Creates a random key.
-    pub(crate) fn fresh(random: &dyn rt::Random) -> Self {
+    pub(crate) fn fresh(random: &dyn holdfast_rt::Random) -> Self {
         let mut bytes = [0; 32];
         bytes[..16].copy_from_slice(&random.u128().to_le_bytes());
         bytes[16..].copy_from_slice(&random.u128().to_le_bytes());
@@ -145,7 +150,12 @@ impl DataKey {
     }
 
     /// Encrypts a value for its place.
-    pub(crate) fn seal(&self, random: &dyn rt::Random, place: &AssociatedData<'_>, value: &str) -> Sealed {
+    pub(crate) fn seal(
+        &self,
+        random: &dyn holdfast_rt::Random,
+        place: &AssociatedData<'_>,
+        value: &str,
+    ) -> Sealed {
         self.cipher.seal(random, &place.bytes(), value.as_bytes()).into()
     }
 
@@ -176,7 +186,7 @@ fn expanded(key: &[u8; 32], purpose: &[&[u8]]) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rt::SimRandom;
+    use holdfast_rt::SimRandom;
 
     #[test]
     fn what_is_sealed_opens_at_its_home_and_nowhere_else() {
@@ -188,7 +198,7 @@ mod tests {
         let home = AssociatedData::Secret { org, env, version: 3, name: &name };
         let sealed = key.seal(&dice, &home, "größer");
         assert_eq!(key.open(&home, &sealed).expect("at home"), "größer");
-        assert_eq!(sealed.as_bytes().len(), "größer".len() + types::limits::SECRET_SEAL);
+        assert_eq!(sealed.as_bytes().len(), "größer".len() + holdfast_types::limits::SECRET_SEAL);
         assert_ne!(sealed, key.seal(&dice, &home, "größer"), "each time with another nonce");
         for moved in [
             AssociatedData::Secret { org: OrgId::from_u128(2), env, version: 3, name: &name },

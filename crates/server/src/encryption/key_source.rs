@@ -3,9 +3,9 @@
 //! Each line is a 32-byte key in base64. The first one encrypts; the others decrypt older values during a rotation.
 
 use super::{KeyError, cipher::MasterKey};
-use backup::key::{bytes_of, text_of_command, text_of_file};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use domain::State;
+use holdfast_backup::key::{bytes_of, text_of_command, text_of_file};
+use holdfast_domain::State;
 use std::{
     fs::{File, OpenOptions},
     io::{self, Write as _},
@@ -37,7 +37,7 @@ impl Source {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn create_if_first(&self, random: &dyn rt::Random, state: &State) -> io::Result<()> {
+    pub fn create_if_first(&self, random: &dyn holdfast_rt::Random, state: &State) -> io::Result<()> {
         let Self::File(path) = self else { return Ok(()) };
         if path.exists() || state.secrets.keys().next().is_some() {
             return Ok(());
@@ -82,8 +82,8 @@ impl Source {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain::secrets::{KeyName, Wrapped};
-    use rt::SimRandom;
+    use holdfast_domain::secrets::{KeyName, Wrapped};
+    use holdfast_rt::SimRandom;
     use std::os::unix::fs::PermissionsExt as _;
 
     const KEYS: [&str; 2] =

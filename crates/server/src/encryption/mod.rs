@@ -17,19 +17,19 @@ pub(crate) use cipher::AssociatedData;
 pub use cipher::DataKey;
 pub use key_source::Source;
 
-use api::{Code, Problem};
 use cipher::MasterKey;
-use domain::{
+use holdfast_api::{Code, Problem};
+use holdfast_domain::{
     State,
     secrets::{KeyName, Wrapped},
 };
+use holdfast_types::{EnvId, limits};
 use parking_lot::Mutex;
 use std::{
     fmt,
     sync::Arc,
     time::{Duration, Instant},
 };
-use types::{EnvId, limits};
 
 /// Why something cannot be encrypted or decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -169,7 +169,7 @@ impl Keyring {
     /// There is no master key.
     pub async fn new_data_key(
         &self,
-        random: &dyn rt::Random,
+        random: &dyn holdfast_rt::Random,
         env: Option<EnvId>,
     ) -> Result<(DataKey, Wrapped), KeyError> {
         // Read again: data keys that an old master key wraps are lost when it is removed.

@@ -4,13 +4,13 @@
 //! client's name may take it over.
 
 use super::ClockJump;
-use domain::{
+use holdfast_domain::{
     Actor,
     plan::{ClientReport, ClientReports},
 };
+use holdfast_types::{ClientId, NamespaceId, Timestamp, limits};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use types::{ClientId, NamespaceId, Timestamp, limits};
 
 /// The newest heartbeat of every client.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ impl ConfigClients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::TokenId;
+    use holdfast_types::TokenId;
 
     fn say(
         clients: &ConfigClients,
@@ -164,7 +164,7 @@ mod tests {
     ) -> Result<(), ReportError> {
         let client = format!("c{nth}").parse().expect("an id");
         let by = Actor::Token(TokenId::from_u128(by));
-        let event = types::EventId::ZERO;
+        let event = holdfast_types::EventId::ZERO;
         let report = ClientReport { by, since: at, at, event, release: 1, trouble: None, stays: false };
         clients.record(NamespaceId::from_u128(place), client, report)
     }
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(say(&clients, (1, 1), 0, late), Ok(()), "whoever is known is listened to");
         assert_eq!(say(&clients, (3, 2), 0, late), Ok(()), "one namespace keeps no other from being heard");
         assert_eq!(count(&clients, late), limits::CONFIG_CLIENTS);
-        let later = late.plus(types::DurationMs::from_ms(1));
+        let later = late.plus(holdfast_types::DurationMs::from_ms(1));
         assert_eq!(say(&clients, (3, 1), next, later), Ok(()));
         assert_eq!(count(&clients, later), 3);
     }
@@ -199,7 +199,7 @@ mod tests {
     fn one_token_does_not_speak_for_the_client_of_another_nor_for_everybody() {
         let clients = ConfigClients::new(Timestamp::ZERO);
         let late = Timestamp::ZERO.plus(limits::CONFIG_CLIENT_FORGOTTEN);
-        let later = late.plus(types::DurationMs::from_ms(1));
+        let later = late.plus(holdfast_types::DurationMs::from_ms(1));
         assert_eq!(say(&clients, (1, 1), 0, Timestamp::ZERO), Ok(()));
         assert_eq!(say(&clients, (2, 1), 0, late), Err(ReportError::OfAnother));
         assert_eq!(say(&clients, (2, 2), 0, late), Ok(()), "in another namespace it is another client");

@@ -12,23 +12,23 @@ mod tests;
 
 pub use config_clients::{ConfigClients, ReportError};
 
-use domain::{
+use holdfast_domain::{
     State,
     plan::{NodeStatus, Observed, RoleStatus},
     state::{ForeignReason, PlanOrigin},
+};
+use holdfast_types::{
+    DurationMs, EventId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp,
+    history::Held,
+    limits,
+    plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
+    volume::{NodeVolumes, Usage},
 };
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::Arc,
-};
-use types::{
-    DurationMs, EventId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp,
-    history::Held,
-    limits,
-    plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
-    volume::{NodeVolumes, Usage},
 };
 
 /// The newest lease of every node and role.
@@ -51,7 +51,7 @@ struct Known {
     /// Disk usage of images by node.
     images: BTreeMap<NodeId, Arc<StoredImages>>,
     /// The state of tunnels by node.
-    tunnels: BTreeMap<NodeId, api::OverlayReport>,
+    tunnels: BTreeMap<NodeId, holdfast_api::OverlayReport>,
     /// Wall-clock and monotonic time of the last check for clock jumps.
     last_clock: Option<(Timestamp, Timestamp)>,
 }
@@ -241,7 +241,7 @@ impl Heartbeats {
 
     /// Ports that the edge of a node must not open; none while not all are known.
     pub fn reserved_on(&self, state: &State, node: NodeId) -> Option<BTreeSet<u16>> {
-        domain::routes::ports::reserved_on(state, &self.known.lock().observed, node)
+        holdfast_domain::routes::ports::reserved_on(state, &self.known.lock().observed, node)
     }
 
     /// The heartbeats of configuration clients.
@@ -307,19 +307,19 @@ impl Heartbeats {
     }
 
     /// Records the state of a node's tunnel.
-    pub fn record_tunnel(&self, node: NodeId, report: api::OverlayReport) {
+    pub fn record_tunnel(&self, node: NodeId, report: holdfast_api::OverlayReport) {
         self.known.lock().tunnels.insert(node, report);
     }
 
     /// The state of a node's tunnel, as it was reported last.
-    pub fn tunnel(&self, node: NodeId) -> Option<api::OverlayReport> {
+    pub fn tunnel(&self, node: NodeId) -> Option<holdfast_api::OverlayReport> {
         self.known.lock().tunnels.get(&node).cloned()
     }
 
     /// The same, if the tunnel or one of its links has a fault.
-    pub fn faulty_tunnel(&self, node: NodeId) -> Option<api::OverlayReport> {
-        let is_faulty = |report: &&api::OverlayReport| {
-            report.error.is_some() || !report.links.iter().all(api::Link::is_up)
+    pub fn faulty_tunnel(&self, node: NodeId) -> Option<holdfast_api::OverlayReport> {
+        let is_faulty = |report: &&holdfast_api::OverlayReport| {
+            report.error.is_some() || !report.links.iter().all(holdfast_api::Link::is_up)
         };
         self.known.lock().tunnels.get(&node).filter(is_faulty).cloned()
     }

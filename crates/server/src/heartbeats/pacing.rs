@@ -3,7 +3,7 @@
 //! The interval grows with the number of nodes, up to half of the lease. It is divided into slots, and each role has
 //! its own: so renewals arrive in small batches, also after an event that made all nodes renew at once.
 
-use types::{DurationMs, NodeId, Timestamp, limits, plan::NodeRole};
+use holdfast_types::{DurationMs, NodeId, Timestamp, limits, plan::NodeRole};
 
 /// The time until the next slot of a role; none if the cluster is small, or the lease too short for a longer interval.
 pub(super) fn renew_in(

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::core::Core;
-use domain::{Actor, Confirmation, Confirmed, Envelope, Event, codec, state::Taken};
-use log::{Batch, Log, MemoryLog};
-use rt::{Clock, OsRandom, SimClock};
+use holdfast_domain::{Actor, Confirmation, Confirmed, Envelope, Event, codec, state::Taken};
+use holdfast_log::{Batch, Log, MemoryLog};
+use holdfast_rt::{Clock, OsRandom, SimClock};
+use holdfast_types::{Epoch, TokenId};
 use std::sync::Arc;
-use types::{Epoch, TokenId};
 
 const NODE: NodeId = NodeId::from_u128(7);
 const IDENTITY: &str = "new";
@@ -37,7 +37,7 @@ fn old(generation: u64) -> Held {
 
 /// The newest plan of a log.
 fn derived(line: LogRef<'_>) -> Held {
-    domain::node_plans::name(line.state, line.identity, line.state.generation_of(line.state.head))
+    holdfast_domain::node_plans::name(line.state, line.identity, line.state.generation_of(line.state.head))
 }
 
 fn created() -> Envelope {

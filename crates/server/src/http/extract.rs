@@ -1,7 +1,6 @@
 //! Extractors: bodies with limits of size and time, JSON, query and path parameters.
 
 use super::response::{ApiError, Result, refused};
-use api::{Code, Problem, routes::IDEMPOTENCY_KEY};
 use axum::{
     body::Body,
     extract::{self, FromRequestParts, RawPathParams, Request},
@@ -9,9 +8,10 @@ use axum::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use holdfast_api::{Code, Problem, routes::IDEMPOTENCY_KEY};
+use holdfast_types::{ByteSize, RequestId, limits};
 use serde::de::DeserializeOwned;
 use std::{ops::Index, time::Duration};
-use types::{ByteSize, RequestId, limits};
 
 /// Reads the whole body.
 pub(crate) async fn body(headers: &HeaderMap, body: Body) -> Result<Bytes> {
@@ -78,10 +78,10 @@ async fn too_large(most: ByteSize, body: &mut Body) -> ApiError {
     refused(Code::BodyTooLarge, detail)
 }
 
-/// Parses JSON. An empty body is an empty object. Numbers that would be rounded are refused: see [`api::exact_json`].
+/// Parses JSON. An empty body is an empty object. Numbers that would be rounded are refused: see [`holdfast_api::exact_json`].
 pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let bytes = if bytes.iter().all(u8::is_ascii_whitespace) { b"{}" } else { bytes };
-    api::exact_json::read(bytes).map_err(|error| {
+    holdfast_api::exact_json::read(bytes).map_err(|error| {
         refused(Code::InvalidRequest, format!("the body cannot be read: {error}")).with_path(format!(
             "line {}, column {}",
             error.line(),

@@ -1,12 +1,12 @@
 //! Hashes of requests: two requests with the same intent have the same hash, whatever their spaces and order of keys.
 
 use super::{RawRequest, Result, extract};
-use api::ValueWriteQuery;
 use axum::extract::Query;
+use holdfast_api::ValueWriteQuery;
+use holdfast_types::ValueKind;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use types::ValueKind;
 
 /// Fields that are not hashed: the hash goes into the log, and a reader of the log could test passwords against a fast
 /// hash.

@@ -15,19 +15,19 @@ use super::{
     lookup, refused, write,
 };
 use crate::audit::Ended;
-use api::{ActDone, Code, Explained, Proof, operation::Operation, routes};
 use axum::{
     Json,
     extract::State,
     response::{IntoResponse, Response},
     routing::{MethodFilter, MethodRouter, on},
 };
-use domain::{Command, Confirmed, Content};
-use rt::Failpoint;
+use holdfast_api::{ActDone, Code, Explained, Proof, operation::Operation, routes};
+use holdfast_domain::{Command, Confirmed, Content};
+use holdfast_rt::Failpoint;
+use holdfast_types::EventId;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use types::EventId;
 
 /// A guarded action that is one command.
 pub(crate) struct GuardedAction {
@@ -198,7 +198,7 @@ where
     // the action.
     Attempt::is_confirmed(&request.parts);
     let http = Arc::clone(http);
-    let task = rt::spawn(async move {
+    let task = holdfast_rt::spawn(async move {
         http.confirmations.confirm(&confirmed, &request, &shown).await?;
         let Finished { ended, answer } = action(confirmed.clone()).await;
         Failpoint::ActDone.reached();

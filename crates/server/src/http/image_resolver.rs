@@ -1,18 +1,18 @@
 //! Resolves image references to digests before a deploy is decided.
 
 use crate::http::{Caller, Http, Permission, Result, refused};
-use api::{Code, Problem};
 use futures_util::future::BoxFuture;
-use oci::{Login, Registries, ResolveError, Standing};
+use holdfast_api::{Code, Problem};
+use holdfast_oci::{Login, Registries, ResolveError, Standing};
+use holdfast_types::{
+    Digest, OrgId, limits,
+    plan::{PinnedImage, registry_of},
+    registry::login_name,
+};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
-};
-use types::{
-    Digest, OrgId, limits,
-    plan::{PinnedImage, registry_of},
-    registry::login_name,
 };
 
 /// A query to a registry or an OCI layout.
@@ -59,7 +59,7 @@ pub(crate) fn ask(registries: Registries) -> Images {
         let registries = registries.clone();
         Box::pin(async move {
             let by = (&registries, standing, login);
-            let found = oci::resolve(&reference, pinned, &oci::Platform::host(), by).await;
+            let found = holdfast_oci::resolve(&reference, pinned, &holdfast_oci::Platform::host(), by).await;
             found.map_err(|error| problem(&error))
         })
     })

@@ -5,13 +5,13 @@
 //! if the log has no verdict, cannot have forgotten one, and no other copy is in flight here.
 
 use super::{Caller, Http, request_visibility::is_visible, response::PendingProblem};
-use api::{Code, Outcome, Problem};
-use domain::{State, Verdict, state::Decided};
+use holdfast_api::{Code, Outcome, Problem};
+use holdfast_domain::{State, Verdict, state::Decided};
+use holdfast_types::RequestId;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},
 };
-use types::RequestId;
 
 /// The number of copies of each request that are in flight: read, and not answered by the log yet.
 #[derive(Clone, Debug, Default)]

@@ -1,13 +1,13 @@
-//! Listens on a port and, on a loopback address, on a Unix socket (see [`api::local_socket`]).
+//! Listens on a port and, on a loopback address, on a Unix socket (see [`holdfast_api::local_socket`]).
 
-use api::local_socket::{self, LocalSocket};
+use holdfast_api::local_socket::{self, LocalSocket};
+use holdfast_types::limits;
 use std::{io, net::SocketAddr};
 use tokio::{
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::Mutex,
     time::Instant,
 };
-use types::limits;
 
 /// A port and its socket, if it has one.
 #[derive(Debug)]

@@ -1,14 +1,14 @@
 //! Pairs a client's request for a log or a copy with the upload of the node's agent.
 
-use api::{LogsAsk, copy::CopyAsk};
 use bytes::Bytes;
-use rt::{OsRandom, Random};
+use holdfast_api::{LogsAsk, copy::CopyAsk};
+use holdfast_rt::{OsRandom, Random};
+use holdfast_types::{NodeId, limits};
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard},
 };
 use tokio::sync::{mpsc, oneshot};
-use types::{NodeId, limits};
 
 /// Open asks, and connected agents.
 #[derive(Default)]

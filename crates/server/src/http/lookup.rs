@@ -1,8 +1,8 @@
 //! Finds the resources that a path names, within the caller's org.
 
 use super::{Caller, PathParams, Result};
-use domain::State;
-use types::{EventId, OrgId};
+use holdfast_domain::State;
+use holdfast_types::{EventId, OrgId};
 
 /// A resource that the path of an operation names.
 pub(crate) trait FromPath: Sized {

@@ -1,8 +1,8 @@
 //! Counters of HTTP requests.
 
 use axum::http::{Method, StatusCode};
+use holdfast_rt::metrics::Histogram;
 use parking_lot::Mutex;
-use rt::metrics::Histogram;
 use std::{collections::BTreeMap, time::Duration};
 
 /// Requests by method, route and status.

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - paths that no operation declares are not served, and a handler gets its [`layers::authorization::Caller`] from the
 //!   authorization layer only.
-//! - every error is sent as an [`api::Problem`].
+//! - every error is sent as an [`holdfast_api::Problem`].
 //! - a resource of another org and one that does not exist give the same answer.
 
 pub(crate) mod confirmation;
@@ -69,12 +69,12 @@ use crate::{
     core::Core,
     webhooks::{self, Webhooks},
 };
-use api::Fingerprint;
 use axum::{Router, http::Extensions};
-use egress::Policy;
-use oci::Registries;
+use holdfast_api::Fingerprint;
+use holdfast_egress::Policy;
+use holdfast_oci::Registries;
+use holdfast_types::limits;
 use std::sync::Arc;
-use types::limits;
 
 /// The settings of a router.
 #[derive(Clone)]
@@ -102,7 +102,7 @@ pub struct Options {
     /// The fingerprint of the certificate, if it serves over TLS.
     pub pin: Option<Fingerprint>,
     /// The configured ranges for prefixes of nodes.
-    pub ranges: types::network::Ranges,
+    pub ranges: holdfast_types::network::Ranges,
     /// Login providers, already checked.
     pub providers: Option<providers::Settings>,
     /// The sender of webhooks.
@@ -149,7 +149,7 @@ pub struct Shared {
     pub(crate) log_relay: LogRelay,
     pub(crate) confirmations: confirmation::Confirmations,
     pub(crate) pin: Option<Fingerprint>,
-    pub(crate) ranges: types::network::Ranges,
+    pub(crate) ranges: holdfast_types::network::Ranges,
     pub(crate) sessions: Sessions,
     pub(crate) logins: layers::rate_limit::Logins,
     pub(crate) providers: Providers,

@@ -3,11 +3,11 @@
 //! A test keeps `docs/openapi.json` equal.
 
 use super::permissions::Held as _;
-use api::{
+use axum::{Json, response::IntoResponse};
+use holdfast_api::{
     operation::{Access, Answer, Body, Declared, Shape},
     routes,
 };
-use axum::{Json, response::IntoResponse};
 use utoipa::{
     OpenApi,
     openapi::{
@@ -22,7 +22,12 @@ use utoipa::{
 
 /// Types that no operation declares.
 #[derive(OpenApi)]
-#[openapi(components(schemas(api::LogLine, api::Problem, api::SecretText, api::WebhookMessage)))]
+#[openapi(components(schemas(
+    holdfast_api::LogLine,
+    holdfast_api::Problem,
+    holdfast_api::SecretText,
+    holdfast_api::WebhookMessage
+)))]
 struct Others;
 
 /// `GET /v1/openapi.json`
@@ -154,7 +159,7 @@ fn shape(name: &str) -> Content {
 fn problem() -> Response {
     ResponseBuilder::new()
         .description("An error.")
-        .content(api::Problem::MEDIA_TYPE, shape("Problem"))
+        .content(holdfast_api::Problem::MEDIA_TYPE, shape("Problem"))
         .build()
 }
 

@@ -1,6 +1,6 @@
-//! Finds the declaration of an operation (see [`api::routes`]) by method and path.
+//! Finds the declaration of an operation (see [`holdfast_api::routes`]) by method and path.
 
-use api::{operation::Declared, routes};
+use holdfast_api::{operation::Declared, routes};
 use std::{collections::HashMap, sync::LazyLock};
 
 /// The operation of a method and a declared path. `HEAD` is the same as `GET`.
@@ -34,7 +34,7 @@ pub(crate) fn methods(path: &str) -> String {
 mod tests {
     use super::*;
     use crate::http::permissions::Held as _;
-    use api::operation::{
+    use holdfast_api::operation::{
         Access::{May, Node, Open},
         Permission::{Arrange, Read, ReadAccess, ReadLogs, ReadServer},
     };

@@ -3,14 +3,14 @@
 //! The check takes as long for an unknown name as for a known one: its password is compared with a dummy hash.
 
 use crate::http::{Http, Result, refused};
-use api::{Code, Password};
 use argon2::{
     Algorithm, Argon2, Params, PasswordHash, PasswordVerifier, Version,
     password_hash::{PasswordHasher, SaltString},
 };
+use holdfast_api::{Code, Password};
+use holdfast_types::limits;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use types::limits;
 
 /// Limits the number of passwords that are hashed and that wait. Known users, by a session, a token or a device, have a
 /// queue and a hasher of their own, which a flood of other logins cannot block.
@@ -120,7 +120,7 @@ pub(crate) fn acceptable(password: &Password, name: &str) -> Result<()> {
     } else {
         return Ok(());
     };
-    let problem = api::Problem::new(Code::InvalidRequest, why).with_path("password");
+    let problem = holdfast_api::Problem::new(Code::InvalidRequest, why).with_path("password");
     Err(problem.with_hint("a few random words make a good one").into())
 }
 

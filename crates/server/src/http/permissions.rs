@@ -14,13 +14,13 @@ use Permission::{
     Arrange, Configure, Deploy, Enlarge, Govern, Guarded, Operate, Own, Read, ReadAccess, ReadLogs,
     ReadServer, Review,
 };
-pub(crate) use api::operation::Permission;
-use api::{
+pub(crate) use holdfast_api::operation::Permission;
+use holdfast_api::{
     TokenRole,
     operation::{Access, Declared},
     routes,
 };
-use domain::Role;
+use holdfast_domain::Role;
 use std::fmt::Write as _;
 
 /// The roles of users and programs, from most to fewest permissions.
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(has(Role::Developer), [Read, ReadLogs, Deploy, Own, Configure, Review]);
         assert_eq!(has(Role::Viewer), [Read, ReadLogs, Own, Review]);
         assert_eq!(has(Role::Auditor), [Read, ReadServer, ReadAccess, Own, Review]);
-        assert_eq!(Permission::Configure.roles(), domain::state::WRITERS, "as the domain has it");
+        assert_eq!(Permission::Configure.roles(), holdfast_domain::state::WRITERS, "as the domain has it");
         for machine in [Role::Join, Role::Node, Role::MemberJoin] {
             assert_eq!(has(machine), []);
         }

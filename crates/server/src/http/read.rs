@@ -1,15 +1,15 @@
 //! Handlers that read: they get the state and the resource that the path names, and return the body of the answer.
 
 use super::{ApiError, Caller, FromPath, Http, PathParams, Query, Result, Versioned, refused};
-use api::{Code, Page, PageQuery, operation::Operation};
 use axum::{
     extract::State,
     routing::{MethodFilter, MethodRouter, on},
 };
-use domain::State as Decided;
+use holdfast_api::{Code, Page, PageQuery, operation::Operation};
+use holdfast_domain::State as Decided;
+use holdfast_types::{EventId, limits};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
-use types::{EventId, limits};
 
 /// One read, with its query.
 pub(crate) struct Read<Q = PageQuery> {

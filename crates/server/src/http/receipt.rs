@@ -1,9 +1,9 @@
 //! Receipts: the events that a write caused, and the ids of what it changed.
 
 use super::{Executed, Http, Versioned};
-use api::{EventSummary, Outcome, Receipt, ResultBody};
-use domain::{Done, Envelope, Event, State, Subject, volumes::VolumeEvent};
-use types::{EventId, RequestId, limits};
+use holdfast_api::{EventSummary, Outcome, Receipt, ResultBody};
+use holdfast_domain::{Done, Envelope, Event, State, Subject, volumes::VolumeEvent};
+use holdfast_types::{EventId, RequestId, limits};
 
 /// The type of the event that every request causes, whatever else it does.
 const DECIDED: &str = "request.decided";

@@ -1,8 +1,8 @@
 //! The answers of a server while its damaged log is repaired.
 
 use super::{Listener, layers::error, serve::Transport, serve::serve_with};
-use api::{Code, Live, Problem, routes as at};
 use axum::{Json, Router, extract::State, response::Response, routing::get};
+use holdfast_api::{Code, Live, Problem, routes as at};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

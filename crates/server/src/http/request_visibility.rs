@@ -1,8 +1,8 @@
 //! Which callers may see the verdict of a request.
 
 use super::{Caller, Principal};
-use domain::{Actor, State, state::Decided};
-use types::OrgId;
+use holdfast_domain::{Actor, State, state::Decided};
+use holdfast_types::OrgId;
 
 /// Whether a caller may see the verdict of a request. Without a caller, for example at the enrolment of a node, requests
 /// without an org are visible.

@@ -1,13 +1,13 @@
 //! Responses: JSON with the event that it reflects, or a problem.
 
-use api::{Code, Problem, routes};
 use axum::{
     body::Body,
     http::{HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use holdfast_api::{Code, Problem, routes};
+use holdfast_types::{EventId, NamespacePath};
 use serde::Serialize;
-use types::{EventId, NamespacePath};
 
 /// The result of a handler.
 pub(crate) type Result<T> = std::result::Result<T, ApiError>;

@@ -1,7 +1,6 @@
 //! The router: mounts handlers, each for its operation.
 
 use super::{Http, layers};
-use api::operation::Operation;
 use axum::{
     Router,
     handler::Handler,
@@ -9,9 +8,10 @@ use axum::{
     middleware,
     routing::{MethodFilter, MethodRouter, on},
 };
+use holdfast_api::operation::Operation;
 
 /// The handler of each operation.
-pub(crate) type Handlers = api::routes::Each<fn(MethodFilter) -> MethodRouter<Http>>;
+pub(crate) type Handlers = holdfast_api::routes::Each<fn(MethodFilter) -> MethodRouter<Http>>;
 
 /// All operations of the API with everything that a request passes on its way.
 pub(crate) fn api(http: Http, handlers: Handlers) -> Router {
@@ -31,7 +31,7 @@ macro_rules! handlers {
     ($($operation:ident: $mount:ident($handler:path),)*) => {
         /// The handler of each operation.
         pub(crate) const HANDLERS: $crate::http::router::Handlers =
-            api::routes::Each { $($operation: |method| $mount(method, api::routes::$operation, $handler),)* };
+            holdfast_api::routes::Each { $($operation: |method| $mount(method, holdfast_api::routes::$operation, $handler),)* };
     };
 }
 pub(crate) use handlers;

@@ -12,13 +12,14 @@ use super::{
 };
 use crate::http::sessions::{Encrypted, Peer};
 use crate::peer::ApiCertificates;
-use api::{Code, Problem};
 use axum::{
     Router,
     extract::FromRequestParts,
     http::{HeaderValue, header, request::Parts},
     response::Response,
 };
+use holdfast_api::{Code, Problem};
+use holdfast_types::limits;
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -39,7 +40,6 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::ServiceExt;
-use types::limits;
 
 /// The pause after a failed accept, for example without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -139,7 +139,7 @@ pub async fn serve_with(
 
 /// The most connections, so that the log can always open its next file.
 fn room() -> usize {
-    let files = rt::open_files(limits::SERVER_CONNECTIONS + limits::SERVER_FILES);
+    let files = holdfast_rt::open_files(limits::SERVER_CONNECTIONS + limits::SERVER_FILES);
     let room = files.saturating_sub(limits::SERVER_FILES).max(files / 2);
     if room < limits::SERVER_CONNECTIONS {
         tracing::info!(connections = room, "this process may open {files} files (ulimit -n)");

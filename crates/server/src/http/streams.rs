@@ -1,7 +1,6 @@
 //! What all streams share: a limit of their number, server-sent events, and their headers.
 
 use super::{Result, refused};
-use api::Code;
 use axum::{
     body::Body,
     http::{HeaderMap, HeaderName, header},
@@ -9,6 +8,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::Stream;
+use holdfast_api::Code;
 use serde::Serialize;
 use std::{convert::Infallible, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -12,13 +12,15 @@ use crate::{
     cluster::clocks,
     core::{Answer, sequencer::Proposal},
 };
-use api::{Code, Outcome, Problem, Receipt, routes};
 use axum::http::{HeaderMap, header};
-use domain::{Actor, Command, Context, Done, Envelope, Event, Rejection, State, Verdict, config::Expect};
-use rt::Failpoint;
+use holdfast_api::{Code, Outcome, Problem, Receipt, routes};
+use holdfast_domain::{
+    Actor, Command, Context, Done, Envelope, Event, Rejection, State, Verdict, config::Expect,
+};
+use holdfast_rt::Failpoint;
+use holdfast_types::{EventId, RequestId, Timestamp, limits};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
-use types::{EventId, RequestId, Timestamp, limits};
 
 /// A request that leaves a verdict in the log.
 pub(crate) struct Submission {
@@ -71,7 +73,7 @@ impl Submission {
             return Err(refused(Code::InvalidRequest, detail).with_hint(hint));
         };
         let text = value.to_str().unwrap_or("not text");
-        let id = text.parse().map_err(|error: types::ParseError| {
+        let id = text.parse().map_err(|error: holdfast_types::ParseError| {
             let problem = Problem::new(Code::InvalidRequestId, error.to_string());
             problem.with_hint("make a fresh ULID or UUIDv7 for each intent")
         })?;
@@ -293,7 +295,7 @@ fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, begun: Inst
     let Proposal { command, actor, judged, .. } = proposal;
     let context = Context { now, actor: *actor, judged: *judged, request: None, cause: None, random: 0 };
     while begun.elapsed() < Duration::from(limits::CONFIG_SCHEMAS_WAIT)
-        && domain::decide(state, command, &context).is_err_and(|why| why.is_undecided())
+        && holdfast_domain::decide(state, command, &context).is_err_and(|why| why.is_undecided())
     {}
 }
 

@@ -7,16 +7,16 @@ use super::{
     Caller, Executed, FromPath, Http, PathParams, RawRequest, Result, Submission, Versioned, lookup,
     submission::Precondition,
 };
-use api::{Receipt, operation::Operation};
 use axum::{
     extract::State,
     routing::{MethodFilter, MethodRouter, on},
 };
-use domain::{Command, State as Decided, config::ConfigCommand};
+use holdfast_api::{Receipt, operation::Operation};
+use holdfast_domain::{Command, State as Decided, config::ConfigCommand};
+use holdfast_types::NamespacePath;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
-use types::NamespacePath;
 
 /// One write, with its body.
 pub(crate) struct Write<I = ()> {

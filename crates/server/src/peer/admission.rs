@@ -9,7 +9,8 @@ use super::{
     frame::{Frame, Kind, Reader, write_one},
 };
 use bytes::Bytes;
-use log::cluster::TransportError;
+use holdfast_log::cluster::TransportError;
+use holdfast_types::limits;
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::{
@@ -24,7 +25,6 @@ use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
-use types::limits;
 
 /// Sends the request to this address and returns the answer.
 ///

@@ -9,11 +9,11 @@
 //! clients that know the fingerprint.
 
 use super::ca::{Authority, CaError, Identity};
+use holdfast_rt::Clock;
+use holdfast_types::{Timestamp, limits};
 use parking_lot::Mutex;
-use rt::Clock;
 use rustls::ServerConfig;
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::Path, sync::Arc};
-use types::{Timestamp, limits};
 
 /// The certificates of a server; cheap to clone.
 #[derive(Clone, Debug)]
@@ -138,8 +138,8 @@ pub(crate) fn host_of(address: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rt::SimClock;
-    use types::DurationMs;
+    use holdfast_rt::SimClock;
+    use holdfast_types::DurationMs;
 
     const NOW: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 

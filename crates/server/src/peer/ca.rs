@@ -12,11 +12,12 @@
 //! that is checked for each connection. Their start date is ignored too: members with wrong clocks must reach each
 //! other to find out which clock is wrong. Certificates for clients do expire: [`super::ApiCertificates`].
 
+use holdfast_rt::{Disk, DiskError, Operation, RealDisk};
+use holdfast_types::{NodeId, Timestamp, limits};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
 };
-use rt::{Disk, DiskError, Operation, RealDisk};
 use rustls::{
     CertificateError, ClientConfig, RootCertStore, ServerConfig,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier, verify_server_name},
@@ -33,7 +34,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use types::{NodeId, Timestamp, limits};
 
 const DIR: &str = "peer";
 const CA: &str = "ca.pem";
@@ -159,8 +159,12 @@ impl Authority {
     /// The disk fails.
     pub fn save(&self, data_dir: &Path) -> Result<(), CaError> {
         let dir = private_dir(data_dir)?;
-        rt::replace_file(&RealDisk, &dir.join(CA_KEY), self.issuer.key().serialize_pem().as_bytes())?;
-        rt::replace_file(&RealDisk, &dir.join(CA), self.certificate.as_bytes())?;
+        holdfast_rt::replace_file(
+            &RealDisk,
+            &dir.join(CA_KEY),
+            self.issuer.key().serialize_pem().as_bytes(),
+        )?;
+        holdfast_rt::replace_file(&RealDisk, &dir.join(CA), self.certificate.as_bytes())?;
         Ok(())
     }
 
@@ -317,7 +321,7 @@ impl Identity {
     pub fn save(&self, data_dir: &Path) -> Result<(), CaError> {
         let dir = private_dir(data_dir)?;
         for (name, text) in [(CA, &self.authority), (MEMBER_KEY, &self.key), (MEMBER, &self.certificate)] {
-            rt::replace_file(&RealDisk, &dir.join(name), text.as_bytes())?;
+            holdfast_rt::replace_file(&RealDisk, &dir.join(name), text.as_bytes())?;
         }
         Ok(())
     }

@@ -14,7 +14,8 @@ use super::{
     transport::HealthRecorder,
 };
 use bytes::Bytes;
-use log::cluster::TransportError;
+use holdfast_log::cluster::TransportError;
+use holdfast_types::{NodeId, limits};
 use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError};
 use std::{
@@ -33,7 +34,6 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use types::{NodeId, limits};
 
 type Stream = TlsStream<TcpStream>;
 

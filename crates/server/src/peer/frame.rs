@@ -9,6 +9,7 @@
 //! frame has no version: the handshake has one, and errors are plain text, which every version can read.
 
 use bytes::{Bytes, BytesMut};
+use holdfast_types::limits;
 use std::{
     io,
     sync::{
@@ -22,7 +23,6 @@ use tokio::{
     sync::mpsc,
     time::timeout,
 };
-use types::limits;
 
 /// Bytes of length, id and kind.
 const HEADER: usize = 13;

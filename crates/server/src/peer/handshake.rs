@@ -6,7 +6,7 @@
 //!
 //! The version is the first byte in every version of this message.
 
-use types::NodeId;
+use holdfast_types::NodeId;
 
 /// The version of the protocol between members. Members with another version get an error.
 pub(super) const VERSION: u8 = 1;

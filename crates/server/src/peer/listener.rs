@@ -14,9 +14,10 @@ use super::{
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use log::cluster::{ClusterLog, TransportError};
+use holdfast_log::cluster::{ClusterLog, TransportError};
+use holdfast_rt::Clock;
+use holdfast_types::{NodeId, Timestamp, limits};
 use parking_lot::Mutex;
-use rt::Clock;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::ErrorKind,
@@ -33,7 +34,6 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::{NodeId, Timestamp, limits};
 
 /// Pause after a failed accept, when the system has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -90,7 +90,7 @@ impl RequestHandler for ClusterLog {
     }
 
     fn sender(&self, message: &Bytes) -> Option<NodeId> {
-        log::cluster::Message::sender(message)
+        holdfast_log::cluster::Message::sender(message)
     }
 
     fn membership(&self) -> Membership {

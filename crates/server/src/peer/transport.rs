@@ -7,9 +7,10 @@ use super::{
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use log::cluster::{Member, Transport, TransportError};
+use holdfast_log::cluster::{Member, Transport, TransportError};
+use holdfast_rt::Clock;
+use holdfast_types::{NodeId, Timestamp, limits};
 use parking_lot::Mutex;
-use rt::Clock;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -23,7 +24,6 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use types::{NodeId, Timestamp, limits};
 
 /// The health of a member. Times are those of [`Clock::steady`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use crate::http::{Http, Result, Versioned};
 use crate::{cluster::MemberReport, core::Core};
-use api::{ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus, Code, Outcome, Problem};
 use axum::extract::State;
-use types::{EventId, Timestamp};
+use holdfast_api::{ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus, Code, Outcome, Problem};
+use holdfast_types::{EventId, Timestamp};
 
 /// The status from the log and from the report of the leader; none if there has never been a backup.
 pub(crate) fn status<'a>(

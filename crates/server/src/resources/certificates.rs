@@ -10,26 +10,26 @@ use crate::{
         layers::forwarding, missing, refused,
     },
 };
-use api::{
-    ActRequest, CertificateDetails, CertificateRequest, CertificateRow, CertificateState, Code,
-    NodeCertificates, NodeCertificatesQuery, Page, Problem,
-};
 use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use domain::{
+use holdfast_api::{
+    ActRequest, CertificateDetails, CertificateRequest, CertificateRow, CertificateState, Code,
+    NodeCertificates, NodeCertificatesQuery, Page, Problem,
+};
+use holdfast_domain::{
     Command,
     certificates::{ACME_OFF, Age, Certificate, CertificateCommand, Stored},
     state::NodeState,
 };
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     Digest, HostPattern, OrgId, Timestamp,
     certificate::Cause,
     limits,
     plan::{CertifiedKey, NodeRole},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// `GET …/certificates`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>> {
@@ -48,8 +48,9 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
             None => state.needs_acme(org, name).then(|| ACME_OFF.to_owned()),
         };
         // Wrong settings are not tried again until they change.
-        let is_planned =
-            |it: &&acme::Wanted| it.renewal.failure().is_none_or(|failure| failure.cause != Cause::Setup);
+        let is_planned = |it: &&holdfast_acme::Wanted| {
+            it.renewal.failure().is_none_or(|failure| failure.cause != Cause::Setup)
+        };
         let row = CertificateRow {
             name: name.clone(),
             state: match chosen {
@@ -93,7 +94,7 @@ fn details(stored: &Stored) -> CertificateDetails {
 /// `POST …/certificates`
 pub(crate) async fn upload(write: Write<CertificateRequest>, org: OrgId) -> Result<Command> {
     let (core, CertificateRequest { chain, key }) = (&write.http.core, &write.body);
-    let read = acme::check_upload(chain.reveal(), key.reveal(), core.now());
+    let read = holdfast_acme::check_upload(chain.reveal(), key.reveal(), core.now());
     let read = read.map_err(|error| refused(Code::InvalidValue, error.to_string()))?;
     let certificate = seal(core, org, read).await.map_err(Problem::from)?;
     Ok(Command::Certificate(CertificateCommand::Upload { org, certificate }))

@@ -2,13 +2,13 @@
 
 use crate::http::{Caller, FromPath, GuardedAction, PathParams, Read, Result, Shown, Write, missing};
 use crate::webhooks::channel_context;
-use api::{ActRequest, ChannelKind, ChannelRequest, ChannelRow, Code, Page, Problem};
-use domain::{
+use holdfast_api::{ActRequest, ChannelKind, ChannelRequest, ChannelRow, Code, Page, Problem};
+use holdfast_domain::{
     Command, State,
     state::Webhook,
     webhooks::{self, Channel, WebhookCommand},
 };
-use types::{Name, OrgId, WebhookId};
+use holdfast_types::{Name, OrgId, WebhookId};
 
 /// `{channel}` of `{org}`.
 pub(crate) struct ChannelRef(WebhookId);

@@ -2,15 +2,15 @@
 
 use super::environments::EnvironmentRef;
 use crate::http::{Order, Read, Result, missing, page};
-use api::{DeployRow, FailedInstance, Page};
-use domain::{
+use holdfast_api::{DeployRow, FailedInstance, Page};
+use holdfast_domain::{
     DeployFailure, DeployKind, State,
     plan::{self, Observed},
     state::{Deploy, DeployState, Instance, InstanceState},
     view::DeployHistory,
 };
+use holdfast_types::{DeployId, SecretKey, Timestamp, limits};
 use std::{collections::BTreeSet, sync::Arc};
-use types::{DeployId, SecretKey, Timestamp, limits};
 
 /// What the status of environments and deploys is made from.
 pub(crate) struct Snapshot {
@@ -57,8 +57,8 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployRow> {
     text.parse().ok().and_then(find).ok_or_else(|| missing(format_args!("deploy {text}")))
 }
 
-pub(crate) const fn state_to_api(state: DeployState) -> api::DeployState {
-    use api::DeployState as Word;
+pub(crate) const fn state_to_api(state: DeployState) -> holdfast_api::DeployState {
+    use holdfast_api::DeployState as Word;
     match state {
         DeployState::Started => Word::Started,
         DeployState::Rolling => Word::Rolling,
@@ -81,7 +81,7 @@ pub(crate) fn row(snapshot: &Snapshot, id: DeployId) -> Option<DeployRow> {
     Some(row_of(snapshot, id, &deploy, ended))
 }
 
-fn from_view(kept: &domain::view::DeployRow) -> Deploy {
+fn from_view(kept: &holdfast_domain::view::DeployRow) -> Deploy {
     Deploy {
         env: kept.env,
         release: kept.release,

@@ -1,11 +1,11 @@
 //! The names of an org's routes and the addresses of the edges, and a check of both from this server.
 
 use crate::http::{Read, Result};
-use api::{DnsEdge, DnsName, DnsStatus};
-use domain::{NodeHealth, State, state::NodeState};
 use futures_util::future::join_all;
+use holdfast_api::{DnsEdge, DnsName, DnsStatus};
+use holdfast_domain::{NodeHealth, State, state::NodeState};
+use holdfast_types::{EnvId, HostPattern, OrgId, limits, plan::NodeRole};
 use std::collections::BTreeMap;
-use types::{EnvId, HostPattern, OrgId, limits, plan::NodeRole};
 
 /// `GET …/dns`
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<DnsStatus> {
@@ -27,7 +27,7 @@ pub(crate) async fn check(read: Read, org: OrgId) -> Result<DnsStatus> {
 }
 
 async fn look_up(name: &DnsName, resolver: Option<std::net::SocketAddr>) -> Option<Vec<std::net::IpAddr>> {
-    acme::resolve(&name.sample()?, resolver).await
+    holdfast_acme::resolve(&name.sample()?, resolver).await
 }
 
 fn edges(read: &Read) -> Vec<DnsEdge> {

@@ -6,17 +6,17 @@ use crate::http::{
     ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned,
     receipt::subject, refused, request_visibility::principal_org, streams,
 };
-use api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
 use axum::{
     extract::State,
     http::HeaderMap,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use domain::{Envelope, State as Decided, Subject, Verdict};
+use holdfast_api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
+use holdfast_domain::{Envelope, State as Decided, Subject, Verdict};
+use holdfast_types::{EventId, OrgId, ValueKind, limits};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
-use types::{EventId, OrgId, ValueKind, limits};
 
 /// `GET /v1/events`
 pub(crate) async fn events(
@@ -30,7 +30,7 @@ pub(crate) async fn events(
     let head = http.core.state().head;
     if after > head {
         let detail = format!("there is no event {after} yet: the log ends at {head}");
-        return Err(api::Problem::new(Code::InvalidRequest, detail).with_path("after").into());
+        return Err(holdfast_api::Problem::new(Code::InvalidRequest, detail).with_path("after").into());
     }
     let reader = Reader { http: http.clone(), caller, after, ready: VecDeque::new() };
     if streams::wants_events(&headers) {
@@ -168,8 +168,8 @@ enum Belongs {
 }
 
 fn owner_of(state: &Decided, envelope: &Envelope) -> Belongs {
-    use domain::Event;
-    let of_env = |env: Option<types::EnvId>| env.and_then(|env| state.org_of(env));
+    use holdfast_domain::Event;
+    let of_env = |env: Option<holdfast_types::EnvId>| env.and_then(|env| state.org_of(env));
     let org = match envelope.event.subject() {
         Subject::Cluster | Subject::Node(_) | Subject::Member(_) => return Belongs::ToServer,
         Subject::Token(id) => {
@@ -222,13 +222,13 @@ fn owner_of(state: &Decided, envelope: &Envelope) -> Belongs {
 }
 
 /// Whether a caller may see the text of a verdict, which may name users and tokens.
-fn may_see_verdict(caller: &Caller, event: &domain::Event) -> bool {
+fn may_see_verdict(caller: &Caller, event: &holdfast_domain::Event) -> bool {
     match event {
-        domain::Event::RequestDecided { principal, verdict: Verdict::Executed(done), .. } => {
+        holdfast_domain::Event::RequestDecided { principal, verdict: Verdict::Executed(done), .. } => {
             let of_apps = done.app.is_some() || done.env.is_some();
             of_apps || *principal == caller.actor() || caller.may(Permission::ReadAccess)
         }
-        domain::Event::RequestDecided { principal, .. } => {
+        holdfast_domain::Event::RequestDecided { principal, .. } => {
             *principal == caller.actor() || caller.may(Permission::ReadAccess)
         }
         _ => true,
@@ -280,17 +280,17 @@ fn unsealed(fields: &mut serde_json::Value) {
 
 /// The fields of an event, with hashes as hex digits. The hash of a secret is removed, since guesses could be compared
 /// with it.
-fn data(event: &domain::Event) -> serde_json::Value {
+fn data(event: &holdfast_domain::Event) -> serde_json::Value {
     use serde_json::Value;
     // Events about configuration are a nested enum, and their hashes are not of secrets.
-    let config = if let domain::Event::Config(event) = event { Some(event) } else { None };
+    let config = if let holdfast_domain::Event::Config(event) = event { Some(event) } else { None };
     let tagged = config.map_or_else(|| serde_json::to_value(event), serde_json::to_value);
     let tagged = tagged.unwrap_or(Value::Null);
     let mut fields = match tagged {
         Value::Object(map) => map.into_iter().next().map_or(Value::Null, |(_, fields)| fields),
         other => other,
     };
-    use domain::Event::{Certificate, Registry, Secrets, Volume};
+    use holdfast_domain::Event::{Certificate, Registry, Secrets, Volume};
     if matches!(event, Secrets(_) | Registry(_) | Certificate(_) | Volume(_)) {
         unsealed(&mut fields);
     }

@@ -1,13 +1,13 @@
 //! Images on the disks of nodes, and what each is needed for.
 
 use crate::http::{Read, Result};
-use api::{ImageNeed, ImageRow, NodeImages, Page};
-use domain::node_plans::node_plan;
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_api::{ImageNeed, ImageRow, NodeImages, Page};
+use holdfast_domain::node_plans::node_plan;
+use holdfast_types::{
     ByteSize, Digest, Name,
     plan::{NodePlan, StoredImage, StoredImages},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// `GET /v1/images`: of the nodes that have reported theirs.
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeImages>> {

@@ -2,15 +2,15 @@
 
 use super::environments::EnvironmentRef;
 use crate::http::{Read, Result};
-use api::{InstanceRow, Page};
-use domain::{
+use holdfast_api::{InstanceRow, Page};
+use holdfast_domain::{
     State,
     plan::Observed,
     state::{Instance, InstanceState},
 };
+use holdfast_types::{InstanceId, limits};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use types::{InstanceId, limits};
 
 /// `GET …/instances`
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<InstanceRow>> {

@@ -19,7 +19,6 @@ use crate::http::{
     ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
     StreamPermit, layers::forwarding, log_relay::Ask, missing, refused, streams,
 };
-use api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery};
 use axum::{
     Json,
     extract::{Request, State},
@@ -29,9 +28,10 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery};
+use holdfast_types::{EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
-use types::{EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole};
 
 /// The default number of lines that are sent first.
 const TAIL: u32 = 100;

@@ -6,13 +6,13 @@ use crate::http::image_resolver;
 use crate::http::{
     Caller, Http, Query, RawRequest, Read, Result, Versioned, Write, layers::forwarding, missing, refused,
 };
-use api::{Code, NodeRegistry, NodeRegistryQuery, Page, Problem, RegistryLoginRequest, RegistryRow};
 use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use domain::{Command, registries::RegistryCommand};
-use types::{
+use holdfast_api::{Code, NodeRegistry, NodeRegistryQuery, Page, Problem, RegistryLoginRequest, RegistryRow};
+use holdfast_domain::{Command, registries::RegistryCommand};
+use holdfast_types::{
     OrgId, limits,
     registry::{Credential, login_name, registry_name},
 };
@@ -63,7 +63,7 @@ pub(crate) async fn of_node(
     request: RawRequest,
 ) -> Result<Response> {
     let (node, state) = (caller.node()?, http.core.state());
-    let is_from_there = |instance: &domain::state::Instance| {
+    let is_from_there = |instance: &holdfast_domain::state::Instance| {
         let release = state.releases.get(&instance.release);
         let name = release.and_then(|release| login_name(&release.image.reference));
         instance.env == env && instance.holds_memory() && name.as_deref() == Some(registry.as_str())

@@ -2,12 +2,12 @@
 
 use super::environments::EnvironmentRef;
 use crate::http::{Order, Read, Result, page};
-use api::{Page, ReleaseRow};
-use domain::{
+use holdfast_api::{Page, ReleaseRow};
+use holdfast_domain::{
     State,
     state::{Environment, ReleaseState},
 };
-use types::ReleaseId;
+use holdfast_types::ReleaseId;
 
 /// `GET …/releases`, newest first.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<ReleaseRow>> {

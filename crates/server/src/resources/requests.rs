@@ -5,10 +5,10 @@ use crate::http::{
     ApiError, Caller, Http, Path, Permission, Read, Result, Versioned, missing, refused,
     request_visibility::is_visible, submission,
 };
-use api::{Code, Outcome, Problem, RequestState, RequestVerdict};
 use axum::extract::State;
-use domain::{Command, RequestCommand, State as Decided, Verdict};
-use types::{RequestId, Timestamp, limits};
+use holdfast_api::{Code, Outcome, Problem, RequestState, RequestVerdict};
+use holdfast_domain::{Command, RequestCommand, State as Decided, Verdict};
+use holdfast_types::{RequestId, Timestamp, limits};
 
 /// `GET /v1/requests/{id}`
 pub(crate) async fn show(read: Read, (): ()) -> Result<RequestState> {
@@ -23,7 +23,8 @@ pub(crate) async fn show(read: Read, (): ()) -> Result<RequestState> {
 }
 
 fn parse(text: &str) -> Result<RequestId> {
-    text.parse().map_err(|error: types::ParseError| refused(Code::InvalidRequestId, error.to_string()))
+    text.parse()
+        .map_err(|error: holdfast_types::ParseError| refused(Code::InvalidRequestId, error.to_string()))
 }
 
 /// The state of a request for this caller. Requests of other orgs count as not seen.

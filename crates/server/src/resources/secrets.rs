@@ -7,23 +7,23 @@ use crate::http::{
     Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned, Write,
     layers::forwarding, missing, page, refused,
 };
-use api::{
-    Code, KeyRotated, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow, SecretText,
-    SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
-};
 use axum::{
     Json,
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use domain::{
+use holdfast_api::{
+    Code, KeyRotated, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow, SecretText,
+    SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
+};
+use holdfast_domain::{
     Actor, Command, State as Decided,
     config::ConfigCommand,
     secrets::{SecretsCommand, Wrapped},
     state::{Bundle, Holder, SecretValue},
 };
+use holdfast_types::{ConfigKey, EnvId, OrgId, SecretKey, ValueKind, limits};
 use std::collections::BTreeMap;
-use types::{ConfigKey, EnvId, OrgId, SecretKey, ValueKind, limits};
 
 /// `GET …/secrets`, without values.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatus> {

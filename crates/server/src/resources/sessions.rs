@@ -4,12 +4,12 @@ use crate::http::{
     Caller, Http, RawRequest, Result, Versioned,
     sessions::{NewSession, check_origin, close, is_browser, open},
 };
-use api::LoginRequest;
 use axum::{
     extract::State,
     http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
+use holdfast_api::LoginRequest;
 
 /// `POST /v1/login`. Pages of other sites may not log a user in.
 pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Result<Response> {

@@ -4,10 +4,10 @@ use crate::cluster::{Cluster, clocks};
 use crate::http::{
     Credential, Http, Path, Principal, Read, Result, Versioned, missing, permissions, refused,
 };
-use api::{Code, Live, Outcome, Page, Ready, RebuildAnswer, Version, ViewRow, Whoami};
 use axum::{Json, extract::State};
-use domain::view;
-use types::OrgId;
+use holdfast_api::{Code, Live, Outcome, Page, Ready, RebuildAnswer, Version, ViewRow, Whoami};
+use holdfast_domain::view;
+use holdfast_types::OrgId;
 
 /// The version of the API that this server speaks.
 const API: &str = "v1";
@@ -80,7 +80,7 @@ fn disk(http: &Http) -> Option<String> {
         None => http.core.is_full().then(|| FULL.to_owned())?,
     };
     let by_operator = |cluster: &Cluster| {
-        cluster.settings().failover == api::Failover::Operator && cluster.has_other_voters()
+        cluster.settings().failover == holdfast_api::Failover::Operator && cluster.has_other_voters()
     };
     Some(match cluster.is_some_and(by_operator) {
         true => format!("{why}; another member can take them: holdfast cluster handover NODE"),
@@ -102,7 +102,7 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
         return Err(refused(Code::NoQuorum, why)
             .with_hint("holdfast cluster status says who is there and who is missing"));
     }
-    if http.core.queued() >= types::limits::COMMAND_QUEUE {
+    if http.core.queued() >= holdfast_types::limits::COMMAND_QUEUE {
         return Err(refused(Code::Unavailable, "the queue of commands is full"));
     }
     let quarantined = http.core.with_views(|views| {

@@ -4,13 +4,13 @@ use crate::http::{
     ApiError, Caller, FromPath, PathParams, Read, Result, Write, missing, permissions, refused,
 };
 use crate::secret::Secret;
-use api::{Code, Page, TokenRequest, TokenRow};
-use domain::{
+use holdfast_api::{Code, Page, TokenRequest, TokenRow};
+use holdfast_domain::{
     Command, NewToken, State, TokenCommand,
     state::{Holder, Scope, Token},
 };
+use holdfast_types::{DurationMs, OrgId, TokenId};
 use std::collections::BTreeSet;
-use types::{DurationMs, OrgId, TokenId};
 
 /// The longest validity of a token that is created over HTTP.
 const LONGEST: DurationMs = DurationMs::from_secs(10 * 366 * 86_400);
@@ -86,7 +86,7 @@ pub(crate) async fn create(write: Write<TokenRequest>, (): ()) -> Result<(Comman
 }
 
 fn scope(text: &str) -> Result<Scope> {
-    text.parse().map_err(|error: types::ParseError| {
+    text.parse().map_err(|error: holdfast_types::ParseError| {
         refused(Code::InvalidRequest, error.to_string()).with_path("scopes")
     })
 }

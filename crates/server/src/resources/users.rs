@@ -6,15 +6,15 @@ use crate::http::{
     sessions,
 };
 use crate::secret::Secret;
-use api::{
+use holdfast_api::{
     Code, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRequest, PersonRow,
     TokenRow,
 };
-use domain::{
+use holdfast_domain::{
     Command, NewToken, State, TokenCommand, UserCommand,
     state::{Holder, Identity, Person},
 };
-use types::{EventId, Name, OrgId, PersonId, Timestamp, TokenId};
+use holdfast_types::{EventId, Name, OrgId, PersonId, Timestamp, TokenId};
 
 /// A user that a path names, whom the caller may change.
 pub(crate) struct UserRef {

@@ -4,11 +4,11 @@ use crate::http::{
     Caller, FromPath, Http, PathParams, RawRequest, Read, Result, Versioned, Write, missing, write,
 };
 use crate::webhooks::Key;
-use api::{Code, DeliveryRow, DeliveryState, Page, Problem, Receipt, WebhookRequest, WebhookRow};
 use axum::extract::State;
-use domain::{Command, State as Decided, state::Webhook, webhooks::WebhookCommand};
+use holdfast_api::{Code, DeliveryRow, DeliveryState, Page, Problem, Receipt, WebhookRequest, WebhookRow};
+use holdfast_domain::{Command, State as Decided, state::Webhook, webhooks::WebhookCommand};
+use holdfast_types::{Name, OrgId, WebhookId};
 use std::sync::Arc;
-use types::{Name, OrgId, WebhookId};
 
 /// `{webhook}` of `{org}`.
 impl FromPath for WebhookId {

@@ -1,11 +1,11 @@
 //! Sends one message to one URL, without redirects and proxies.
 
-use egress::{Client, Policy, Refused, whole};
+use holdfast_egress::{Client, Policy, Refused, whole};
+use holdfast_types::limits;
 use reqwest::{
     Method, Url,
     header::{CONTENT_TYPE, HeaderMap, HeaderValue},
 };
-use types::limits;
 
 /// Sends messages.
 pub(crate) struct Sender(Client);

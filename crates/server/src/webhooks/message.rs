@@ -2,16 +2,16 @@
 
 use super::{Key, channel_context};
 use crate::{config::to_api::by_whom, core::Core};
-use api::{ChannelMessage, WebhookMessage, routes};
-use domain::{
+use holdfast_api::{ChannelMessage, WebhookMessage, routes};
+use holdfast_domain::{
     BackupNote, Envelope, Event, SchedulerEvent, State, author_of,
     certificates::{Age, CertificateEvent},
     config::{ConfigEvent, Stage, Who},
     state::Webhook,
     webhooks::{self, Channel},
 };
+use holdfast_types::{EventId, Name, NamespacePath, OrgId, WebhookId};
 use reqwest::header::HeaderMap;
-use types::{EventId, Name, NamespacePath, OrgId, WebhookId};
 
 /// A message that is ready to be sent.
 pub(crate) struct Prepared {
@@ -164,7 +164,7 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
             ("node.offline", format!("Node {name} is offline: it does not renew its lease"))
         }
         Event::Scheduler(SchedulerEvent::AlertRaised { alert, text })
-        | Event::Volume(domain::volumes::VolumeEvent::AlertRaised { alert, text, .. }) => {
+        | Event::Volume(holdfast_domain::volumes::VolumeEvent::AlertRaised { alert, text, .. }) => {
             (alert.name(), format!("Cluster {}: {text}", state.cluster))
         }
         Event::Certificate(CertificateEvent::Aged { serves: Some(host), not_after, age, .. }) => {

@@ -13,7 +13,8 @@ mod worker;
 pub(crate) use signature::Key;
 
 use delivery::Sender;
-use egress::{Network, Policy};
+use holdfast_egress::{Network, Policy};
+use holdfast_types::{DurationMs, EventId, Timestamp, WebhookId, limits};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,7 +23,6 @@ use std::{
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
-use types::{DurationMs, EventId, Timestamp, WebhookId, limits};
 
 /// How webhooks are delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,6 +109,6 @@ impl Webhooks {
 }
 
 /// What the URL of a channel is encrypted for. No registry has a name with a space.
-pub(crate) fn channel_context(name: &types::Name) -> String {
+pub(crate) fn channel_context(name: &holdfast_types::Name) -> String {
     format!("notification channel {name}")
 }

@@ -4,10 +4,10 @@
 //! signed with the previous key, for receivers that still use it.
 
 use crate::{core::Core, encryption::KeyError};
-use api::routes;
+use holdfast_api::routes;
+use holdfast_types::{WebhookId, hex};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use std::fmt::Write as _;
-use types::{WebhookId, hex};
 
 /// The key of a webhook.
 pub(crate) struct Key(String);

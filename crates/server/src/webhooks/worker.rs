@@ -8,16 +8,16 @@ use super::{
     message::{self, Prepared},
 };
 use crate::core::{Answer, Core};
-use domain::{
+use holdfast_domain::{
     Actor, Command,
     state::Webhook,
     webhooks::{GivenUp, WebhookCommand},
 };
-use rt::Failpoint;
+use holdfast_rt::Failpoint;
+use holdfast_types::{EventId, WebhookId, limits};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
-use types::{EventId, WebhookId, limits};
 
 /// Pause after a failed write to the log, and before the worker restarts.
 const AGAIN: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Who may ask for what: every route of the contract, with every kind of wrong token.
 
-use crate::world::*;
-use api::{Code, routes};
+use crate::http_api::world::*;
+use holdfast_api::{Code, routes};
 use std::collections::BTreeSet;
 
 /// Every operation, with the places filled with things that are there.
@@ -190,7 +190,7 @@ async fn what_has_no_org_in_its_path_is_kept_apart_too() {
     let receipt = world.apply("registry.test/shop:1").await;
     let foreign = world.client(FOREIGN);
     let seen = foreign.read(routes::REQUEST, &[&receipt.request_id]).await.expect("an answer");
-    assert_eq!(seen.state, api::RequestVerdict::NotSeen);
+    assert_eq!(seen.state, holdfast_api::RequestVerdict::NotSeen);
     assert_eq!(
         foreign.start(routes::REQUEST_VOID, &[&receipt.request_id]).await.expect_err("not theirs").code(),
         Some(Code::NotFound)
@@ -200,7 +200,8 @@ async fn what_has_no_org_in_its_path_is_kept_apart_too() {
     let revoked =
         foreign.order(routes::TOKEN_REVOKE, &[&own[0].id], world.id()).await.expect_err("not theirs");
     assert_eq!(revoked.code(), Some(Code::NotFound));
-    let page = foreign.read_with(routes::EVENTS, &[], &api::EventsQuery::default()).await.expect("events");
+    let page =
+        foreign.read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default()).await.expect("events");
     assert!(page.events.iter().all(|event| {
         !["app", "environment", "release", "deploy", "route"].contains(&event.subject.kind.as_str())
     }));

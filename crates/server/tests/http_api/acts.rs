@@ -1,17 +1,17 @@
 //! Deleting apps and environments, disabling and removing nodes: explained, confirmed, done once.
 
-use crate::world::{FOREIGN, NODE_ONE, NODE_TWO, ONE, TWO, VIEWER, World, name};
-use api::{ActDone, ActRequest, Client, ClientError, Code, ConfirmedBy, Explained, Problem, routes};
-use domain::{Actor, Command, Event, NewToken, NodeCommand, Role, TokenCommand, state::NodeState};
+use crate::http_api::world::{FOREIGN, NODE_ONE, NODE_TWO, ONE, TWO, VIEWER, World, name};
+use holdfast_api::{ActDone, ActRequest, Client, ClientError, Code, ConfirmedBy, Explained, Problem, routes};
+use holdfast_domain::{Actor, Command, Event, NewToken, NodeCommand, Role, TokenCommand, state::NodeState};
+use holdfast_rt::SimDisk;
 use holdfast_server::{Answer, Options, Secret, router, serve};
-use rt::SimDisk;
-use tokio::net::TcpListener;
-use types::{
+use holdfast_types::{
     DurationMs, EventId, Generation, RequestId, Timestamp,
     history::Held,
     limits,
     plan::{Change, Lease, NodeRole, Transition},
 };
+use tokio::net::TcpListener;
 
 const ENV: &str = "/v1/orgs/main/apps/shop/envs/prod/delete";
 const APP: &str = "/v1/orgs/main/apps/shop/delete";
@@ -67,9 +67,10 @@ async fn an_environment_is_deleted_as_it_was_explained_and_once() {
     {
         assert!(told.contains(part), "{part} in {told}");
     }
-    let bare = world.bare("POST", ENV).bearer_auth(crate::world::OWNER).json(&ActRequest::default());
+    let bare =
+        world.bare("POST", ENV).bearer_auth(crate::http_api::world::OWNER).json(&ActRequest::default());
     let bare = bare.header(routes::IDEMPOTENCY_KEY, world.id().to_string());
-    let (status, refused) = crate::world::problem(bare).await;
+    let (status, refused) = crate::http_api::world::problem(bare).await;
     assert_eq!((status, refused.code), (428, Code::ConfirmationRequired));
     assert_eq!(world.core.head().event, head, "explaining and asking in vain change nothing");
 
@@ -129,7 +130,7 @@ async fn a_deploy_after_the_explanation_makes_it_stale_and_is_named() {
 async fn a_token_is_for_one_who_asked_for_a_while_and_for_one_server() {
     let world = World::audited(&SimDisk::new(1)).await;
     world.apply(IMAGE).await;
-    let (org, other) = (crate::world::ORG, Secret::from_text("hf_second"));
+    let (org, other) = (crate::http_api::world::ORG, Secret::from_text("hf_second"));
     let token = NewToken { name: name("second"), hash: other.hash(), expires: None };
     let made = world.core.submit(
         Command::Token(TokenCommand::Create { org, role: Role::Owner, token }),
@@ -158,7 +159,7 @@ async fn a_token_is_for_one_who_asked_for_a_while_and_for_one_server() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     tokio::spawn(serve(listener, router(world.core.clone(), Options::default()), world.shutdown.clone()));
-    let restarted = Client::new(&url, Some(crate::world::OWNER.to_owned())).expect("a client");
+    let restarted = Client::new(&url, Some(crate::http_api::world::OWNER.to_owned())).expect("a client");
     let unknown = confirm_as(&restarted, (ENV, world.id()), &token, &[]).await.expect_err("not known there");
     assert_eq!(unknown.code, Code::ConfirmationInvalid);
     assert_eq!(world.core.head().event, head, "nothing was done by any of them");
@@ -257,7 +258,8 @@ async fn one_that_is_not_heard_is_removed_on_somebodys_word() {
     let world = World::audited(&SimDisk::new(1)).await;
     world.apply(IMAGE).await;
     world.place(TWO).await;
-    let offline = Command::Node(NodeCommand::SetHealth { node: TWO, health: domain::NodeHealth::Offline });
+    let offline =
+        Command::Node(NodeCommand::SetHealth { node: TWO, health: holdfast_domain::NodeHealth::Offline });
     assert!(matches!(world.core.submit(offline, Actor::System, None).await, Answer::Executed { .. }));
     done(&world, "/v1/nodes/two/disable").await;
     let path = "/v1/nodes/two/remove";
@@ -280,7 +282,11 @@ async fn one_that_is_not_heard_is_removed_on_somebodys_word() {
 async fn a_node_whose_health_comes_and_goes_is_disabled_as_it_was_explained() {
     let world = World::audited(&SimDisk::new(1)).await;
     let explained = explain(&world, "/v1/nodes/two/disable").await.expect("explained");
-    for health in [domain::NodeHealth::Offline, domain::NodeHealth::Reachable, domain::NodeHealth::Offline] {
+    for health in [
+        holdfast_domain::NodeHealth::Offline,
+        holdfast_domain::NodeHealth::Reachable,
+        holdfast_domain::NodeHealth::Offline,
+    ] {
         let changed = world
             .core
             .submit(Command::Node(NodeCommand::SetHealth { node: TWO, health }), Actor::System, None)
@@ -292,7 +298,8 @@ async fn a_node_whose_health_comes_and_goes_is_disabled_as_it_was_explained() {
     let body = ActRequest { reason: "it burnt".into(), acknowledge: Vec::new() };
     let path = "/v1/nodes/two/remove";
     let explained = world.owner().explain_act(path, world.id(), &body).await.expect("explained");
-    let back = Command::Node(NodeCommand::SetHealth { node: TWO, health: domain::NodeHealth::Reachable });
+    let back =
+        Command::Node(NodeCommand::SetHealth { node: TWO, health: holdfast_domain::NodeHealth::Reachable });
     assert!(matches!(world.core.submit(back, Actor::System, None).await, Answer::Executed { .. }));
     let token = explained.token.as_str();
     let stale = confirm_as(&world.owner(), (path, world.id()), token, &["two is off"]).await;
@@ -307,7 +314,7 @@ async fn what_is_too_large_for_one_act_is_said_before_it_is_confirmed() {
     let routes = limits::ROUTES;
     let envs = limits::COMMAND_EVENTS / routes + 1;
     for env in 0..envs {
-        let mut request = crate::world::shop(IMAGE);
+        let mut request = crate::http_api::world::shop(IMAGE);
         request.env = name(&format!("e{env}"));
         let route = request.manifest.routes[0].clone();
         request.manifest.routes = (0..routes)

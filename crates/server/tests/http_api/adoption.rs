@@ -1,19 +1,19 @@
 //! Nodes that hold plans of another log: seen from their first message, left alone, shown, taken over.
 
-use crate::world::{NODE_ONE, NODE_TWO, ONE, World, name, soon};
-use api::{ClientError, ClusterActRequest, Code, Explained, NodeMessage, Problem, routes};
-use domain::{
+use crate::http_api::world::{NODE_ONE, NODE_TWO, ONE, World, name, soon};
+use futures_util::StreamExt;
+use holdfast_api::{ClientError, ClusterActRequest, Code, Explained, NodeMessage, Problem, routes};
+use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed,
     state::{InstanceState, Taken},
 };
-use futures_util::StreamExt;
 use holdfast_server::Answer;
-use std::time::Duration;
-use types::{
+use holdfast_types::{
     Epoch, EventId, Generation, InstanceId, Timestamp, TokenId,
     history::{Held, follows},
     plan::{Change, Lease, NodeRole, Transition},
 };
+use std::time::Duration;
 
 const STRANGER: InstanceId = InstanceId::from_u128(4711);
 
@@ -122,9 +122,9 @@ async fn without_a_node_that_is_apart_there_is_nothing_to_adopt() {
     // This server has no journal, so it confirms nothing; and nothing happens without a confirmation.
     let head = world.core.head().event;
     let request = ClusterActRequest { reason: "restored".into(), ..ClusterActRequest::default() };
-    let sent = world.bare("POST", routes::CLUSTER_ADOPT.path()).bearer_auth(crate::world::OWNER);
+    let sent = world.bare("POST", routes::CLUSTER_ADOPT.path()).bearer_auth(crate::http_api::world::OWNER);
     let sent = sent.header(routes::IDEMPOTENCY_KEY, world.id().to_string()).json(&request);
-    let (status, problem) = crate::world::problem(sent).await;
+    let (status, problem) = crate::http_api::world::problem(sent).await;
     assert_eq!((status, problem.code), (Code::ConfirmationRequired.status(), Code::ConfirmationRequired));
     assert_eq!(world.core.head().event, head);
 }

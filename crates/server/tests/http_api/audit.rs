@@ -1,18 +1,18 @@
 //! The audit: everything that is attempted is there, once, without its secrets.
 
-use crate::world::*;
-use api::{
+use crate::http_api::world::*;
+use futures_util::StreamExt;
+use holdfast_api::{
     ActDone, ActRequest, AuditNews, AuditPage, AuditQuery, AuditRow, AuditType, Code, ConfirmedBy, Outcome,
     Password, PersonRequest, RequestVerdict, TokenRole, operation::PathParams, routes,
 };
-use domain::{Actor, Command, RequestCommand};
-use futures_util::StreamExt;
+use holdfast_domain::{Actor, Command, RequestCommand};
+use holdfast_rt::{Clock as _, Disk as _, SimDisk};
 use holdfast_server::{Answer, Journal, Options};
-use rt::{Clock as _, Disk as _, SimDisk};
+use holdfast_types::limits;
 use serde_json::json;
 use std::{path::Path, sync::atomic::Ordering, time::Duration};
 use tokio::io::AsyncWriteExt;
-use types::limits;
 
 async fn page(world: &World) -> AuditPage {
     world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page")
@@ -35,7 +35,7 @@ fn of(rows: &[AuditRow], kind: AuditType) -> Vec<&AuditRow> {
 }
 
 /// Sends a write whose image is not resolved, and disconnects.
-async fn hang_up(world: &World, id: types::RequestId) {
+async fn hang_up(world: &World, id: holdfast_types::RequestId) {
     let body = serde_json::to_string(&shop("registry.test/silent:1")).expect("JSON");
     let head = format!(
         "POST /v1/orgs/main/apply HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {OWNER}\r\n\
@@ -60,14 +60,14 @@ async fn every_attempt_is_there_once_with_what_came_of_it() {
     let executed = world.apply("registry.test/shop:1").await.request_id;
     let (refused, failed, abandoned) = (world.id(), world.id(), world.id());
     let (org, app, env) = place();
-    let scale = |process: &str| api::ScaleRequest { process: name(process), replicas: 2 };
+    let scale = |process: &str| holdfast_api::ScaleRequest { process: name(process), replicas: 2 };
     let to: PathParams<'_> = &[&org, &app, &env];
     world.owner().write(routes::SCALE, to, refused, &scale("nothing")).await.expect_err("no such process");
     world.client(VIEWER).write(routes::SCALE, to, world.id(), &scale("web")).await.expect_err("a viewer");
     world.client("hf_unknown").write(routes::SCALE, to, world.id(), &scale("web")).await.expect_err("nobody");
     world.client(EXPIRED).write(routes::SCALE, to, world.id(), &scale("web")).await.expect_err("expired");
     world.registry.off.store(true, Ordering::SeqCst);
-    let deploy = api::DeployRequest { image: "registry.test/shop:2".into() };
+    let deploy = holdfast_api::DeployRequest { image: "registry.test/shop:2".into() };
     world.owner().write(routes::DEPLOY, to, failed, &deploy).await.expect_err("the registry is gone");
     world.registry.off.store(false, Ordering::SeqCst);
     let silent = world.registry.silent.clone().lock_owned().await;
@@ -82,8 +82,8 @@ async fn every_attempt_is_there_once_with_what_came_of_it() {
     assert_eq!(id(AuditType::Abandoned), [abandoned]);
     let denied = of(&rows, AuditType::Denied);
     let who: Vec<_> = denied.iter().map(|row| (row.actor.as_str(), row.code.as_deref())).collect();
-    let viewer = types::TokenId::from_u128(22).to_string();
-    let expired = types::TokenId::from_u128(24).to_string();
+    let viewer = holdfast_types::TokenId::from_u128(22).to_string();
+    let expired = holdfast_types::TokenId::from_u128(24).to_string();
     assert_eq!(
         who,
         [
@@ -191,7 +191,7 @@ async fn a_request_shows_what_the_journals_know_of_it_and_what_is_final() {
     world.apply("registry.test/shop:1").await;
     let (org, app, env) = place();
     let (to, id): (PathParams<'_>, _) = (&[&org, &app, &env], world.id());
-    let scale = api::ScaleRequest { process: name("web"), replicas: 1 };
+    let scale = holdfast_api::ScaleRequest { process: name("web"), replicas: 1 };
     world.client(VIEWER).write(routes::SCALE, to, id, &scale).await.expect_err("a viewer");
     let state = world.owner().read(routes::REQUEST, &[&id]).await.expect("known");
     assert_eq!((state.state, state.is_final), (RequestVerdict::NotSeen, false));
@@ -210,21 +210,29 @@ async fn a_request_shows_what_the_journals_know_of_it_and_what_is_final() {
 #[tokio::test]
 async fn a_removed_members_journal_is_named_and_no_failure_of_those_that_are_there() {
     let world = World::audited(&SimDisk::new(1)).await;
-    let node = types::NodeId::from_u128(77);
-    let member =
-        domain::NewMember { name: name("two"), peer: "host:1".into(), api: String::new(), votes: true };
-    let confirmed = domain::Confirmed {
-        actor: domain::Actor::System,
-        kind: domain::Confirmation::Offline,
+    let node = holdfast_types::NodeId::from_u128(77);
+    let member = holdfast_domain::NewMember {
+        name: name("two"),
+        peer: "host:1".into(),
+        api: String::new(),
+        votes: true,
+    };
+    let confirmed = holdfast_domain::Confirmed {
+        actor: holdfast_domain::Actor::System,
+        kind: holdfast_domain::Confirmation::Offline,
         acknowledged: Vec::new(),
         reason: "it burnt".into(),
         at: world.core.now(),
     };
     for command in [
-        domain::Command::Cluster(domain::ClusterCommand::FoundMember { node, member, recovered: false }),
-        domain::Command::Cluster(domain::ClusterCommand::RemoveMember { node, confirmed }),
+        holdfast_domain::Command::Cluster(holdfast_domain::ClusterCommand::FoundMember {
+            node,
+            member,
+            recovered: false,
+        }),
+        holdfast_domain::Command::Cluster(holdfast_domain::ClusterCommand::RemoveMember { node, confirmed }),
     ] {
-        let answer = world.core.submit(command, domain::Actor::System, None).await;
+        let answer = world.core.submit(command, holdfast_domain::Actor::System, None).await;
         assert!(matches!(answer, holdfast_server::Answer::Executed { .. }), "{answer:?}");
     }
     let journals = page(&world).await.journals;
@@ -288,7 +296,7 @@ async fn a_flipped_byte_is_found() {
 
 const PASSWORD: &str = "tables of green rain";
 
-async fn add_member(world: &World, called: &str) -> types::PersonId {
+async fn add_member(world: &World, called: &str) -> holdfast_types::PersonId {
     let request = PersonRequest {
         name: name(called),
         role: TokenRole::Viewer,
@@ -340,7 +348,7 @@ async fn what_was_executed_is_one_row_whoever_borrows_its_id_and_however_long_ag
     let token = world.owner().explain_act(path, id, &body).await.expect("explained").token;
     let confirm = (token.as_str(), ConfirmedBy::Script);
     world.owner().run_act::<ActDone>(path, id, Some(confirm), &body).await.expect("deleted");
-    let executed = |rows: &[AuditRow]| -> Vec<(Option<types::RequestId>, String)> {
+    let executed = |rows: &[AuditRow]| -> Vec<(Option<holdfast_types::RequestId>, String)> {
         let executed = of(rows, AuditType::Executed);
         executed.iter().map(|row| (row.request.id, row.request.path.clone())).collect()
     };
@@ -400,7 +408,7 @@ async fn whoever_asks_too_fast_does_not_fill_the_journal() {
         }
     })
     .await;
-    let viewer = types::TokenId::from_u128(22);
+    let viewer = holdfast_types::TokenId::from_u128(22);
     assert!(more.0.contains(&format!("more from {viewer} between")), "{more:?}");
     assert_eq!(more.1.map(|more| more.count), Some(slowed - limits::FLOOD_LINES));
 }

@@ -1,20 +1,20 @@
 //! Certificates over HTTP: what is refused, who gets a key, and where none is shown.
 
-use crate::{
+use crate::http_api::{
     secrets::{KEYS, key_file},
     web::Visitor,
     world::*,
 };
-use api::{
+use holdfast_api::{
     ActDone, CertificateRequest, CertificateRow, CertificateState, Client, ClientError, Code, ConfirmedBy,
     SecretText, routes,
 };
+use holdfast_log::Log as _;
+use holdfast_rt::SimDisk;
 use holdfast_server::encryption::{Keyring, Source};
-use log::Log as _;
+use holdfast_types::{Digest, EventId, limits};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
-use rt::SimDisk;
 use std::path::Path;
-use types::{Digest, EventId, limits};
 
 const SHOP: &str = "shop.example";
 
@@ -52,7 +52,7 @@ async fn fingerprint(world: &World, name: &str) -> Digest {
 }
 
 fn planned(world: &World) -> Vec<Digest> {
-    domain::node_plans::edge_plan(&world.core.state(), "log").certificates.into_values().collect()
+    holdfast_domain::node_plans::edge_plan(&world.core.state(), "log").certificates.into_values().collect()
 }
 
 #[tokio::test]

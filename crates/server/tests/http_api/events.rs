@@ -1,18 +1,18 @@
 //! Events: pages, long polls and streams, without loss, without repeats, without other orgs' things.
 
-use crate::world::*;
-use api::{EventRow, EventsQuery, SseParser, routes};
+use crate::http_api::world::*;
 use futures_util::StreamExt;
+use holdfast_api::{EventRow, EventsQuery, SseParser, routes};
+use holdfast_types::{EventId, RequestId};
 use std::time::Duration;
-use types::{EventId, RequestId};
 
 async fn scale(world: &World, replicas: u32) {
     let (org, app, env) = place();
-    let request = api::ScaleRequest { process: name("web"), replicas };
+    let request = holdfast_api::ScaleRequest { process: name("web"), replicas };
     world.owner().write(routes::SCALE, &[&org, &app, &env], world.id(), &request).await.expect("scaled");
 }
 
-async fn page(client: &api::Client, after: EventId) -> Vec<EventRow> {
+async fn page(client: &holdfast_api::Client, after: EventId) -> Vec<EventRow> {
     client
         .read_with(routes::EVENTS, &[], &EventsQuery { after, ..EventsQuery::default() })
         .await
@@ -102,7 +102,10 @@ async fn each_reader_sees_its_own_org_and_only_owners_the_server() {
     );
     let foreign = page(&world.client(FOREIGN), EventId::ZERO).await;
     let text = serde_json::to_string(&foreign).expect("JSON");
-    assert!(!text.contains("shop") && !text.contains(&types::OrgId::from_u128(1).to_string()), "{text}");
+    assert!(
+        !text.contains("shop") && !text.contains(&holdfast_types::OrgId::from_u128(1).to_string()),
+        "{text}"
+    );
 }
 
 #[tokio::test]
@@ -112,17 +115,17 @@ async fn events_after_the_end_are_refused_rather_than_waited_for() {
         .owner()
         .read_with(routes::EVENTS, &[], &EventsQuery { after: EventId::new(9999), ..EventsQuery::default() })
         .await;
-    assert_eq!(error.expect_err("no such place").code(), Some(api::Code::InvalidRequest));
+    assert_eq!(error.expect_err("no such place").code(), Some(holdfast_api::Code::InvalidRequest));
 }
 
 #[tokio::test]
 async fn a_stream_ends_with_its_token_and_with_the_server() {
     let mut world = World::start().await;
-    let request = api::TokenRequest {
+    let request = holdfast_api::TokenRequest {
         name: name("reader"),
-        role: api::TokenRole::Viewer,
+        role: holdfast_api::TokenRole::Viewer,
         org: None,
-        expires_in: types::DurationMs::from_secs(3600),
+        expires_in: holdfast_types::DurationMs::from_secs(3600),
         scopes: None,
     };
     let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
@@ -153,11 +156,11 @@ async fn a_stream_ends_with_its_token_and_with_the_server() {
 #[tokio::test]
 async fn a_long_poll_ends_with_its_token() {
     let world = World::start().await;
-    let request = api::TokenRequest {
+    let request = holdfast_api::TokenRequest {
         name: name("reader"),
-        role: api::TokenRole::Viewer,
+        role: holdfast_api::TokenRole::Viewer,
         org: None,
-        expires_in: types::DurationMs::from_secs(3600),
+        expires_in: holdfast_types::DurationMs::from_secs(3600),
         scopes: None,
     };
     let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
@@ -175,7 +178,7 @@ async fn a_long_poll_ends_with_its_token() {
     // The owner's next event is one that this viewer could have seen.
     world.apply("registry.test/shop:1").await;
     let error = soon("an answer", waiting).await.expect("no panic").expect_err("revoked");
-    assert_eq!(error.code(), Some(api::Code::Unauthenticated));
+    assert_eq!(error.code(), Some(holdfast_api::Code::Unauthenticated));
 }
 
 #[tokio::test]
@@ -183,9 +186,10 @@ async fn readers_of_events_take_no_place_from_nodes() {
     let world = World::with_streams(1, 1).await;
     let _theirs = world.owner().event_stream(EventId::ZERO).await.expect("a stream");
     let second = world.owner().event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
-    assert_eq!(second.code(), Some(api::Code::StreamLimit));
-    let mut plans =
-        Box::pin(world.node(NODE_ONE).agent_stream(types::Generation::ZERO).await.expect("a stream"));
+    assert_eq!(second.code(), Some(holdfast_api::Code::StreamLimit));
+    let mut plans = Box::pin(
+        world.node(NODE_ONE).agent_stream(holdfast_types::Generation::ZERO).await.expect("a stream"),
+    );
     soon("a plan", plans.next()).await.expect("goes on").expect("a plan");
 }
 
@@ -195,7 +199,7 @@ async fn streams_have_a_bound() {
     let (one, _two) =
         (world.owner().event_stream(EventId::ZERO).await, world.owner().event_stream(EventId::ZERO).await);
     let third = world.owner().event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
-    assert_eq!(third.code(), Some(api::Code::StreamLimit));
+    assert_eq!(third.code(), Some(holdfast_api::Code::StreamLimit));
     drop(one);
     for _ in 0..500 {
         if world.owner().event_stream(EventId::ZERO).await.is_ok() {

@@ -1,11 +1,11 @@
 //! Logs: from an agent through the server to a reader, and nothing past either's end.
 
-use crate::world::*;
-use api::{ClientError, Code, LogsAsk, LogsQuery, NodeMessage, routes};
+use crate::http_api::world::*;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use holdfast_api::{ClientError, Code, LogsAsk, LogsQuery, NodeMessage, routes};
+use holdfast_types::{Generation, InstanceId};
 use std::{pin::Pin, time::Duration};
-use types::{Generation, InstanceId};
 
 pub type Messages = Pin<Box<dyn Stream<Item = Result<NodeMessage, ClientError>> + Send>>;
 
@@ -95,11 +95,11 @@ async fn a_reader_that_leaves_ends_the_agents_upload() {
 async fn a_followed_log_ends_with_its_readers_token() {
     let (world, instance) = placed().await;
     let mut messages = attend(&world).await;
-    let request = api::TokenRequest {
+    let request = holdfast_api::TokenRequest {
         name: name("reader"),
-        role: api::TokenRole::Viewer,
+        role: holdfast_api::TokenRole::Viewer,
         org: None,
-        expires_in: types::DurationMs::from_secs(3600),
+        expires_in: holdfast_types::DurationMs::from_secs(3600),
         scopes: None,
     };
     let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");

@@ -1,13 +1,13 @@
 //! What keeps many nodes cheap for a server, and one node from filling the log.
 
-use crate::world::*;
-use api::{OverlayReport, routes};
-use std::net::SocketAddr;
-use types::{
+use crate::http_api::world::*;
+use holdfast_api::{OverlayReport, routes};
+use holdfast_types::{
     Generation, limits,
     overlay::Announcement,
     plan::{Change, NodeRole, Transition},
 };
+use std::net::SocketAddr;
 
 fn at_port(port: u16) -> OverlayReport {
     let key = format!("{}=", "A".repeat(43)).try_into().expect("a key");
@@ -40,7 +40,7 @@ async fn an_event_wakes_only_the_streams_that_it_concerns() {
     assert_eq!(woken()[1..], [false, true, false], "a backend concerns the edges");
     one.overlay_report(&at_port(1)).await.expect("taken");
     assert_eq!(woken()[2..], [false, true], "an endpoint concerns the overlay");
-    let viewer = types::TokenId::from_u128(22);
+    let viewer = holdfast_types::TokenId::from_u128(22);
     world.owner().order(routes::TOKEN_REVOKE, &[&viewer], world.id()).await.expect("revoked");
     assert_eq!(woken(), [true; 4], "each checks its credential");
 }

@@ -1,11 +1,11 @@
 //! What nodes are told and say, and what they cannot get at.
 
-use crate::world::*;
-use api::{ClientError, Code, EnrolRequest, JoinTokenRequest, NodeClient, NodeMessage, routes};
-use domain::{Actor, ClusterCommand, Command, NewToken};
+use crate::http_api::world::*;
 use futures_util::StreamExt;
+use holdfast_api::{ClientError, Code, EnrolRequest, JoinTokenRequest, NodeClient, NodeMessage, routes};
+use holdfast_domain::{Actor, ClusterCommand, Command, NewToken};
 use holdfast_server::{Answer, Secret};
-use types::{
+use holdfast_types::{
     DurationMs, Generation, InstanceId, NodeId, Timestamp, limits,
     plan::{Change, EdgePlan, Lease, NodePlan, NodeRole, Transition},
 };
@@ -257,7 +257,7 @@ async fn a_nodes_long_poll_ends_with_its_credential() {
     };
     let enrolled = NodeClient::enrol(&world.url(), world.id(), &request).await.expect("enrolled");
     let held = plan_of(&world.node(&enrolled.credential), Generation::ZERO).await.generation;
-    let path = format!("{}?after={held}&poll=true", api::routes::AGENT_STREAM.path());
+    let path = format!("{}?after={held}&poll=true", holdfast_api::routes::AGENT_STREAM.path());
     let waiting = tokio::spawn(problem(world.bare("GET", &path).bearer_auth(&enrolled.credential)));
     let state = world.core.state();
     let credential = state.tokens.iter().find(|(_, token)| token.node == Some(enrolled.node));
@@ -297,7 +297,7 @@ async fn a_machine_becomes_a_node_once_for_each_join_token() {
     assert_eq!(plan.node, node);
     let again = NodeClient::enrol(&world.url(), id, &request("three")).await.expect_err("given once");
     let ClientError::Problem(again) = again else { panic!("{again}") };
-    assert_eq!((again.code, again.outcome), (Code::Conflict, api::Outcome::Executed));
+    assert_eq!((again.code, again.outcome), (Code::Conflict, holdfast_api::Outcome::Executed));
     let second = NodeClient::enrol(&world.url(), world.id(), &request("four")).await.expect_err("used up");
     assert_eq!(second.code(), Some(Code::Unauthenticated));
     let person = EnrolRequest { join_token: OWNER.into(), ..request("five") };

@@ -1,18 +1,18 @@
 //! Logging in by way of a provider, against a test issuer that makes every mistake; a real provider is met
 //! by the tests of the whole binary.
 
-use crate::{
+use crate::http_api::{
     issuer::{Issuer, Mistake, said},
     world::*,
 };
-use api::{
+use holdfast_api::{
     AuditQuery, AuditRow, AuditType, ClientError, Code, LoginRequest, Password, PersonIdentity,
     PersonRequest, TokenRole, routes,
 };
+use holdfast_rt::Clock as _;
 use holdfast_server::{Options, providers::Settings};
+use holdfast_types::{DurationMs, limits};
 use reqwest::{Response, StatusCode, header::HeaderMap};
-use rt::Clock as _;
-use types::{DurationMs, limits};
 
 const PASSWORD: &str = "tables of green rain";
 const SUBJECT: &str = "248289761001";
@@ -66,7 +66,7 @@ impl Scene {
         let issuer = Issuer::start(START.as_ms()).await;
         let providers = Some(Settings { url: url.into(), providers: vec![issuer.provider()] });
         let options = Options { providers, ..Options::default() };
-        let world = World::audited_with(&rt::SimDisk::new(1), options).await;
+        let world = World::audited_with(&holdfast_rt::SimDisk::new(1), options).await;
         let scene = Self { world, issuer };
         scene.add("ann", None).await;
         scene.link("ann", SUBJECT).await.expect("linked");
@@ -79,7 +79,7 @@ impl Scene {
         self.world.owner().write(routes::MEMBER_ADD, &[], self.world.id(), &request).await.expect("added");
     }
 
-    async fn link(&self, called: &str, subject: &str) -> Result<api::Receipt, ClientError> {
+    async fn link(&self, called: &str, subject: &str) -> Result<holdfast_api::Receipt, ClientError> {
         let identity = PersonIdentity { issuer: self.issuer.url(), subject: subject.into() };
         self.world.owner().write(routes::MEMBER_LINK, &[&name(called)], self.world.id(), &identity).await
     }
@@ -160,7 +160,7 @@ async fn a_linked_member_logs_in_and_goes_on_to_where_it_wanted() {
     assert!(cookies(&answer).iter().any(|line| line.starts_with("holdfast-login=; ")), "taken back");
     let session = seen(answer).await.session.expect("a session");
     let who = scene.world.bare("GET", routes::WHOAMI.path()).headers(session.clone()).send().await;
-    let who: api::Whoami = who.expect("an answer").json().await.expect("JSON");
+    let who: holdfast_api::Whoami = who.expect("an answer").json().await.expect("JSON");
     assert_eq!((who.role, who.member, who.token), (TokenRole::Developer, Some(name("ann")), None));
     assert_eq!(scene.world.core.head().event, head, "a login is nothing for the log");
     let page = scene.get("/").headers(session.clone()).send().await.expect("an answer");
@@ -389,7 +389,7 @@ async fn what_became_of_each_login_is_in_the_audit_without_its_secrets() {
     scene.log_in("stranger").await.is_refused_as(Code::LoginUnlinked);
     let row = row_of(Some(Code::LoginUnlinked)).await;
     is(&row, AuditType::Denied, callback);
-    assert_eq!((row.actor.as_str(), row.outcome), ("nobody", api::Outcome::NotExecuted));
+    assert_eq!((row.actor.as_str(), row.outcome), ("nobody", holdfast_api::Outcome::NotExecuted));
     let told = serde_json::json!({ "issuer": scene.issuer.url(), "subject": "stranger" });
     assert_eq!(row.request.body, Some(told), "whom the provider vouched for");
     let sent = scene.begin().await;
@@ -440,7 +440,7 @@ async fn only_who_may_set_a_members_password_may_link_it() {
         .write(routes::MEMBER_LINK, &[&name("ann")], scene.world.id(), &identity)
         .await;
     assert_eq!(foreign.expect_err("another org's").code(), Some(Code::NotFound));
-    let request = api::TokenRequest {
+    let request = holdfast_api::TokenRequest {
         name: name("admin"),
         role: TokenRole::Admin,
         org: None,

@@ -1,7 +1,7 @@
 //! The server about itself.
 
-use crate::world::*;
-use api::{Code, routes};
+use crate::http_api::world::*;
+use holdfast_api::{Code, routes};
 use std::{fs, path::Path};
 
 #[tokio::test]

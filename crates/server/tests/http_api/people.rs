@@ -1,17 +1,17 @@
 //! Members of an org: their passwords, sessions and tokens, and what each of them opens until it is gone.
 
-use crate::{
+use crate::http_api::{
     access::{everything, is_open},
     secrets::sealing_world,
     world::*,
 };
-use api::{
+use holdfast_api::{
     ClientError, Code, LoginRequest, OwnTokenRequest, Password, PasswordChange, PersonChange, PersonRequest,
     Problem, Receipt, Session, TokenRequest, TokenRole, routes,
 };
+use holdfast_rt::Clock as _;
+use holdfast_types::{DurationMs, limits};
 use reqwest::StatusCode;
-use rt::Clock as _;
-use types::{DurationMs, limits};
 
 const PASSWORD: &str = "tables of green rain";
 const OTHER: &str = "seven rivers in winter";
@@ -73,7 +73,7 @@ async fn a_member_logs_in_and_is_known_by_its_session() {
     let world = World::start().await;
     add(&world, "ann", TokenRole::Developer).await;
     let browser = Browser::open(&world, "ann").await;
-    let who: api::Whoami = browser
+    let who: holdfast_api::Whoami = browser
         .read(&world, routes::WHOAMI.path())
         .send()
         .await
@@ -84,8 +84,11 @@ async fn a_member_logs_in_and_is_known_by_its_session() {
     assert_eq!((who.role, who.member, who.token), (TokenRole::Developer, Some(name("ann")), None));
     let apply = browser.write(&world, "POST", "/v1/orgs/main/apply").json(&shop("registry.test/shop:1"));
     assert_eq!(apply.send().await.expect("an answer").status(), StatusCode::OK);
-    let page =
-        world.owner().read_with(routes::EVENTS, &[], &api::EventsQuery::default()).await.expect("events");
+    let page = world
+        .owner()
+        .read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default())
+        .await
+        .expect("events");
     let made = page.events.iter().find(|row| row.kind == "app.created").expect("one");
     assert_eq!(made.actor, who.principal, "the log says who it was");
     let refused = browser.write(&world, "POST", routes::MEMBERS.path()).send().await.expect("an answer");
@@ -161,7 +164,7 @@ async fn nobody_says_of_themselves_that_they_have_logged_in_elsewhere() {
     }
     let with_token =
         world.bare("GET", routes::WHOAMI.path()).header("holdfast-vouched", told).bearer_auth(VIEWER);
-    let who: api::Whoami = with_token.send().await.expect("an answer").json().await.expect("JSON");
+    let who: holdfast_api::Whoami = with_token.send().await.expect("an answer").json().await.expect("JSON");
     assert_eq!(who.role, TokenRole::Viewer);
 }
 
@@ -267,7 +270,7 @@ async fn strangers_that_guess_keep_nobody_out_who_has_logged_in_there_before() {
     for forged in [
         format!("{member}.1.{signature}"),
         format!("{member}.{nonce}.00"),
-        format!("holdfast-device={}.{nonce}.{signature}", types::PersonId::from_u128(1)),
+        format!("holdfast-device={}.{nonce}.{signature}", holdfast_types::PersonId::from_u128(1)),
         "holdfast-device=..".to_owned(),
     ] {
         let refused = world.client("").login(&request(PASSWORD), Some(&forged)).await;
@@ -311,8 +314,11 @@ async fn neither_the_password_nor_a_fast_hash_of_it_is_in_the_log() {
     let state = world.core.state();
     let person = state.people.values().next().expect("a person");
     assert!(person.hash.starts_with("$argon2id$"), "{}", person.hash);
-    let page =
-        world.owner().read_with(routes::EVENTS, &[], &api::EventsQuery::default()).await.expect("events");
+    let page = world
+        .owner()
+        .read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default())
+        .await
+        .expect("events");
     let shown = serde_json::to_string(&page).expect("JSON");
     assert!(shown.contains("person.added") && !shown.contains("argon2") && !shown.contains(PASSWORD));
 }
@@ -556,7 +562,8 @@ async fn an_operator_reads_of_members_and_tokens_only_what_it_did_itself() {
     add(&world, "ann", TokenRole::Viewer).await;
     world.apply("shop:1").await;
     let verdicts = async |secret: &str| {
-        let query = api::EventsQuery { after: types::EventId::ZERO, limit: None, wait: false };
+        let query =
+            holdfast_api::EventsQuery { after: holdfast_types::EventId::ZERO, limit: None, wait: false };
         let page = world.client(secret).read_with(routes::EVENTS, &[], &query).await.expect("events");
         let decided = page.events.into_iter().filter(|event| event.kind == "request.decided");
         decided.map(|event| event.data.get("verdict").map(ToString::to_string)).collect::<Vec<_>>()

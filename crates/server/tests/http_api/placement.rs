@@ -1,11 +1,11 @@
 //! Labels, placement rules and drains through the API.
 
-use crate::world::*;
-use api::{EnrolRequest, NodeClient, NodeRow, NodeSettings, routes};
-use types::{Labels, plan::NodeRole};
+use crate::http_api::world::*;
+use holdfast_api::{EnrolRequest, NodeClient, NodeRow, NodeSettings, routes};
+use holdfast_types::{Labels, plan::NodeRole};
 
 fn labels(text: &str) -> Labels {
-    text.split_whitespace().map(|label| types::parse_label(label).expect("a label")).collect()
+    text.split_whitespace().map(|label| holdfast_types::parse_label(label).expect("a label")).collect()
 }
 
 async fn row(world: &World, called: &str) -> NodeRow {

@@ -1,12 +1,12 @@
 //! Ports of routes: what is said over HTTP of those that cannot be had, and how one is confirmed.
 
-use crate::world::*;
-use api::{ApplyRequest, Client, Code, Problem, TokenRequest, TokenRole, routes};
-use std::{collections::BTreeSet, sync::atomic::Ordering};
-use types::{
+use crate::http_api::world::*;
+use holdfast_api::{ApplyRequest, Client, Code, Problem, TokenRequest, TokenRole, routes};
+use holdfast_types::{
     DurationMs, Generation,
     plan::{Lease, Listening, NodeRole},
 };
+use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 /// `shop` with a route on a port of its own.
 fn on(port: u16) -> ApplyRequest {
@@ -54,7 +54,7 @@ async fn listens(world: &World, own: &[u16], others: &[u16]) -> Option<BTreeSet<
 async fn refused(world: &World, client: &Client, request: &ApplyRequest) -> Problem {
     let answer = client.write(routes::APPLY, &[&name("main")], world.id(), request).await;
     match answer.expect_err("refused") {
-        api::ClientError::Problem(problem) => *problem,
+        holdfast_api::ClientError::Problem(problem) => *problem,
         other => panic!("no problem: {other}"),
     }
 }
@@ -107,7 +107,7 @@ async fn a_port_that_cannot_be_had_is_refused_with_the_way_on_and_planned_so() {
 async fn a_server_that_has_just_started_asks_edges_before_it_gives_a_port() {
     let world = World::start().await;
     let owner = world.owner();
-    let (request, org): (_, api::operation::PathParams<'_>) = (on(5432), &[&name("main")]);
+    let (request, org): (_, holdfast_api::operation::PathParams<'_>) = (on(5432), &[&name("main")]);
     let applied = owner.write(routes::APPLY, org, world.id(), &request);
     let said = async {
         while world.registry.asked.load(Ordering::SeqCst) == 0 {

@@ -1,20 +1,20 @@
 //! Streams through an untuned reverse proxy: Debian's nginx, with `proxy_pass` and nothing else.
 
-use crate::{
+use crate::http_api::{
     logs::{ask, attend},
     web::Visitor,
     world::*,
 };
-use api::{NamespaceRequest, ScaleRequest, WriteRequest, routes};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
+use holdfast_api::{NamespaceRequest, ScaleRequest, WriteRequest, routes};
+use holdfast_types::{NamespacePath, RequestId};
 use std::{
     net::TcpListener,
     process::{Child, Command, Stdio},
     time::Duration,
 };
-use types::{NamespacePath, RequestId};
 
 /// nginx in front of a server. It ends when this is dropped.
 struct Proxy {

@@ -1,9 +1,9 @@
 //! Reads: what they show, which event they reflect, and waiting for one.
 
-use crate::world::*;
-use api::{Code, DeployState, operation::PathParams, routes};
-use domain::{Actor, Command, InstanceCommand};
-use types::{
+use crate::http_api::world::*;
+use holdfast_api::{Code, DeployState, operation::PathParams, routes};
+use holdfast_domain::{Actor, Command, InstanceCommand};
+use holdfast_types::{
     EventId, InstanceId, NodeId, Timestamp,
     plan::{Change, Transition},
 };
@@ -49,7 +49,7 @@ async fn a_status_counts_what_is_wanted_placed_and_ready() {
     report(&world, ONE, instance, 1, Change::Booting).await;
     report(&world, ONE, instance, 2, Change::Ready).await;
     let failing = world.place(TWO).await;
-    let reason = types::plan::Reason::ImageNotFound;
+    let reason = holdfast_types::plan::Reason::ImageNotFound;
     report(&world, TWO, failing, 1, Change::Failed { reason, detail: "no such image".into() }).await;
     let status = world.owner().read(routes::ENV, at).await.expect("a status");
     let web = &status.processes[0];
@@ -95,7 +95,7 @@ async fn lists_come_in_pages() {
     loop {
         let path = format!("/v1/orgs/main/apps/shop/envs/prod/releases?limit=3{cursor}");
         let answer = world.bare("GET", &path).bearer_auth(VIEWER).send().await.expect("an answer");
-        let page: api::Page<api::ReleaseRow> = answer.json().await.expect("a page");
+        let page: holdfast_api::Page<holdfast_api::ReleaseRow> = answer.json().await.expect("a page");
         assert!(page.rows.len() <= 3);
         numbers.extend(page.rows.iter().map(|row| row.number));
         match page.next {

@@ -1,10 +1,10 @@
 //! Every route of the table against every role: who may is let in, everybody else is refused, and
 //! nothing comes of what was refused.
 
-use crate::{access::everything, world::*};
-use api::{ClientError, Code, Receipt, TokenRequest, TokenRole, routes};
+use crate::http_api::{access::everything, world::*};
+use holdfast_api::{ClientError, Code, Receipt, TokenRequest, TokenRole, routes};
+use holdfast_types::DurationMs;
 use std::{collections::BTreeSet, fs, path::Path};
-use types::DurationMs;
 
 /// A token of this role, made by another.
 async fn made(world: &World, by: &str, role: TokenRole) -> Result<Receipt, ClientError> {
@@ -105,12 +105,18 @@ async fn a_developer_deploys_and_an_auditor_reads_what_was_done() {
     let auditor = world.client(&secret(&world, TokenRole::Auditor).await);
     let request = shop("registry.test/shop:1");
     developer.write(routes::APPLY, &[&name("main")], world.id(), &request).await.expect("applied");
-    let kinds = |page: api::EventPage| page.events.into_iter().map(|row| row.kind).collect::<BTreeSet<_>>();
-    let seen =
-        kinds(auditor.read_with(routes::EVENTS, &[], &api::EventsQuery::default()).await.expect("events"));
+    let kinds =
+        |page: holdfast_api::EventPage| page.events.into_iter().map(|row| row.kind).collect::<BTreeSet<_>>();
+    let seen = kinds(
+        auditor.read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default()).await.expect("events"),
+    );
     assert!(["deploy.started", "token.created", "node.enrolled"].iter().all(|kind| seen.contains(*kind)));
-    let theirs =
-        kinds(developer.read_with(routes::EVENTS, &[], &api::EventsQuery::default()).await.expect("events"));
+    let theirs = kinds(
+        developer
+            .read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default())
+            .await
+            .expect("events"),
+    );
     assert!(theirs.contains("deploy.started"));
     assert!(!theirs.contains("token.created") && !theirs.contains("node.enrolled"), "{theirs:?}");
     let refused =

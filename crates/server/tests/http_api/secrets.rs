@@ -1,27 +1,27 @@
 //! Secrets over HTTP: they go in, and come out at two doors only.
 
-use crate::{
+use crate::http_api::{
     config::{self, call, good, main_org, path},
     web::Visitor,
     world::*,
 };
-use api::{
+use holdfast_api::{
     ActRequest, AuditQuery, AuditRow, ChangeEdit, Client, ClientError, Code, ConfigRollbackRequest,
     DraftRequest, EditBody, NamespaceSettings, PutBody, RevealRequest, SearchQuery, SecretText,
     SecretsRequest, SecretsRollbackRequest, StagedWriteRequest, TokenRequest, TokenRole, ValueBody,
     ValueQuery, ValuesQuery, WriteRequest, operation::PathParams, routes,
 };
-use domain::{Actor, Command, DeployCommand, UserCommand, secrets::SecretsCommand};
+use holdfast_domain::{Actor, Command, DeployCommand, UserCommand, secrets::SecretsCommand};
+use holdfast_log::Log as _;
+use holdfast_rt::SimDisk;
 use holdfast_server::{
     Answer,
     encryption::{Keyring, Source},
 };
-use log::Log as _;
+use holdfast_types::{ChangeId, DurationMs, EventId, SecretKey, ValueKind, limits};
 use reqwest::StatusCode;
-use rt::SimDisk;
 use serde_json::{Value as Json, json};
 use std::path::{Path, PathBuf};
-use types::{ChangeId, DurationMs, EventId, SecretKey, ValueKind, limits};
 
 const VALUE: &str = "postgres://shop:sw0rdf1sh@db/shop";
 pub(crate) const KEYS: [&str; 2] =
@@ -55,7 +55,11 @@ fn setting(secrets: &[(&str, &str)]) -> SecretsRequest {
     SecretsRequest { secrets, ..SecretsRequest::default() }
 }
 
-async fn set(world: &World, client: &Client, secrets: &[(&str, &str)]) -> Result<api::Receipt, ClientError> {
+async fn set(
+    world: &World,
+    client: &Client,
+    secrets: &[(&str, &str)],
+) -> Result<holdfast_api::Receipt, ClientError> {
     let (org, app, env) = place();
     client.write(routes::SECRETS_SET, &[&org, &app, &env], world.id(), &setting(secrets)).await
 }
@@ -218,7 +222,7 @@ async fn everything(world: &World) -> String {
         after = last.id;
         records.iter().for_each(|record| all.push_str(&String::from_utf8_lossy(&record.bytes)));
     }
-    let events = api::EventsQuery::default();
+    let events = holdfast_api::EventsQuery::default();
     all.push_str(
         &serde_json::to_string(&world.owner().read_with(routes::EVENTS, &[], &events).await.expect("events"))
             .expect("JSON"),
@@ -313,7 +317,7 @@ async fn without_the_right_master_key_nothing_opens_and_the_problem_names_both()
     let wrapped = &state.secrets.bundles[&env].key;
     let closed = other.open(Some(env), wrapped).await.expect_err("it is another key");
     assert!(closed.to_string().contains(&format!("master key {was}")), "{closed}");
-    let problem = api::Problem::from(closed);
+    let problem = holdfast_api::Problem::from(closed);
     assert_eq!(problem.code, Code::SecretsSealed);
     // The right key is put beside it, and no restart is needed.
     key_file(others.path(), &[KEYS[1], KEYS[0]]);
@@ -360,7 +364,7 @@ async fn a_master_key_that_is_put_beside_a_running_server_ends_its_complaint() {
     world.core.set_keyring(Keyring::new(Source::File(own.path().join("master.key"))).await);
     // The cluster's own key was made by another member.
     let other = Keyring::new(Source::File(key_file(others.path(), &KEYS[..1]))).await;
-    let (_, key) = other.new_data_key(&rt::OsRandom, None).await.expect("made");
+    let (_, key) = other.new_data_key(&holdfast_rt::OsRandom, None).await.expect("made");
     let made = Command::Secrets(SecretsCommand::MakeKey { key });
     let answer = world.core.submit(made, Actor::System, None).await;
     assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
@@ -374,12 +378,12 @@ async fn a_master_key_that_is_put_beside_a_running_server_ends_its_complaint() {
     let ann = Command::User(UserCommand::Add {
         org: ORG,
         name: name("ann"),
-        role: domain::Role::Owner,
+        role: holdfast_domain::Role::Owner,
         hash: "h".to_owned(),
     });
     let (full, ()) = tokio::join!(world.core.submit(ann, Actor::System, None), async {
         world.until_held().await;
-        world.log.fail_held(log::AppendError::NoSpace);
+        world.log.fail_held(holdfast_log::AppendError::NoSpace);
     });
     assert!(matches!(full, Answer::Unavailable { storage_full: true, .. }), "{full:?}");
     assert!(complains().await);

@@ -1,12 +1,12 @@
 //! The whole server, with its real log, registry client and reconcilers.
 
-use crate::world::{name, place, shop};
-use api::{Client, ClientError, Code, Outcome, routes};
+use crate::http_api::world::{name, place, shop};
+use holdfast_api::{Client, ClientError, Code, Outcome, routes};
+use holdfast_rt::{Clock, OsRandom, Random, SystemClock};
 use holdfast_server::{Config, Server, ServerError};
-use rt::{Clock, OsRandom, Random, SystemClock};
+use holdfast_types::RequestId;
 use std::{path::Path, time::Duration};
 use tokio_util::sync::CancellationToken;
-use types::RequestId;
 
 async fn start(dir: &Path) -> (Client, CancellationToken, tokio::task::JoinHandle<Result<(), ServerError>>) {
     let listen = "127.0.0.1:0".parse().expect("an address");
@@ -19,12 +19,12 @@ async fn start(dir: &Path) -> (Client, CancellationToken, tokio::task::JoinHandl
         route_ports: Default::default(),
         server_names: Vec::new(),
         ranges: Default::default(),
-        console: Some(console::router),
+        console: Some(holdfast_console::router),
         acme: Default::default(),
         master_key: None,
         webhooks: Default::default(),
         egress: Default::default(),
-        registries: egress::Policy::default().into(),
+        registries: holdfast_egress::Policy::default().into(),
     };
     let server = unlocked(config).await;
     let secret = server.first_owner().expect("kept until it is taken").reveal().to_owned();
@@ -75,7 +75,7 @@ async fn clients_of_this_machine_find_the_server_again_after_its_socket_was_remo
     let (client, shutdown, running) = start(dir.path()).await;
     client.read(routes::HEALTH_READY, &[]).await.expect("answered");
     let address = client.server().trim_start_matches("http://").parse().expect("an address");
-    std::fs::remove_file(api::local_socket::path(address)).expect("it was there");
+    std::fs::remove_file(holdfast_api::local_socket::path(address)).expect("it was there");
     client.read(routes::HEALTH_READY, &[]).await.expect_err("nothing is sent to the port alone");
     let found = async {
         while client.read(routes::HEALTH_READY, &[]).await.is_err() {
@@ -97,7 +97,7 @@ async fn a_server_answers_the_same_after_it_was_started_again() {
     let ClientError::Problem(problem) = error else { panic!("{error}") };
     let image = [Code::ImageNotFound, Code::ImageUnavailable].contains(&problem.code);
     assert!(image && problem.outcome == Outcome::NotExecuted, "{problem:?}");
-    let request = api::JoinTokenRequest { expires_in: types::DurationMs::from_secs(60) };
+    let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
     let join = id();
     let made = client.write(routes::JOIN_TOKENS, &[], join, &request).await.expect("made");
     shutdown.cancel();

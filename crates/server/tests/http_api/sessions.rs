@@ -1,13 +1,13 @@
 //! What a session's cookie is worth to an app that gets it, and when a browser has to log in again.
 
-use crate::{
+use crate::http_api::{
     web::{PAGES, PASSWORD, Visitor, enter, hidden, member, unmoved},
     world::*,
 };
-use api::{Code, Outcome, routes};
+use holdfast_api::{Code, Outcome, routes};
+use holdfast_types::{RequestId, limits};
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::json;
-use types::{RequestId, limits};
 
 /// A request that has the cookie, and all else that a program can make up.
 fn with_cookie(world: &World, method: &str, path: &str, cookie: &str) -> RequestBuilder {
@@ -58,7 +58,7 @@ async fn a_cookie_alone_keeps_no_session_alive() {
     let world = World::start().await;
     let owner = Visitor::new(&world, OWNER).await;
     for _ in 0..2 {
-        world.clock.advance(types::DurationMs::from_ms(limits::SESSION_IDLE.as_ms() / 2));
+        world.clock.advance(holdfast_types::DurationMs::from_ms(limits::SESSION_IDLE.as_ms() / 2));
         with_cookie(&world, "GET", "/", &owner.cookie).send().await.expect("a response");
     }
     assert!(owner.is_out().await);

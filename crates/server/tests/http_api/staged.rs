@@ -1,21 +1,21 @@
 //! Releases that go out in stages, from outside: who begins them, who has what, and what happens by itself.
 
-use crate::{
+use crate::http_api::{
     server::{id, unlocked},
     world::{FOREIGN, NODE_ONE, NODE_TWO, ONE, ORG, VIEWER, World, name},
 };
-use api::{
+use holdfast_api::{
     Client, ClientWord, Code, EditBody, ExplainQuery, PutBody, RolloutAct, RolloutRequest,
     StagedWriteRequest, StagesRequest, ValueBody, WatchQuery, operation::PathParams, routes,
 };
-use domain::{
+use holdfast_domain::{
     Actor, Command,
     config::{ConfigCommand, Inherits},
 };
 use holdfast_server::{Answer, Config, Core};
+use holdfast_types::{EventId, Name, NamespacePath, OrgId};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use types::{EventId, Name, NamespacePath, OrgId};
 
 pub fn path(text: &str) -> NamespacePath {
     text.parse().expect("a path")
@@ -191,7 +191,7 @@ async fn a_reader_does_not_speak_for_the_client_of_another_nor_for_a_node() {
     let shop = namespace(&world.core, ORG, "shop").await;
     let of: PathParams<'_> = &[&main, &shop];
     owner.write(routes::CONFIG_ROLLOUT_WRITE, of, world.id(), &staged("old", "")).await.expect("written");
-    let mut request = crate::world::shop("registry.test/shop:1");
+    let mut request = crate::http_api::world::shop("registry.test/shop:1");
     request.manifest.config.namespaces = vec![shop.clone()];
     owner.write(routes::APPLY, &[&main], world.id(), &request).await.expect("applied");
     world.place(ONE).await;
@@ -234,7 +234,7 @@ async fn a_node_is_one_client_and_goes_by_its_own_name() {
     let shop = namespace(&world.core, ORG, "shop").await;
     let of: PathParams<'_> = &[&main, &shop];
     owner.write(routes::CONFIG_ROLLOUT_WRITE, of, world.id(), &staged("old", "")).await.expect("written");
-    let mut request = crate::world::shop("registry.test/shop:1");
+    let mut request = crate::http_api::world::shop("registry.test/shop:1");
     request.manifest.config.namespaces = vec![shop.clone()];
     owner.write(routes::APPLY, &[&main], world.id(), &request).await.expect("applied");
     world.place(ONE).await;
@@ -353,8 +353,8 @@ async fn a_server_moves_releases_on_by_itself_and_stops_one_that_makes_clients_u
         ranges: Default::default(),
         webhooks: Default::default(),
         egress: Default::default(),
-        registries: egress::Policy::default().into(),
-        console: Some(console::router),
+        registries: holdfast_egress::Policy::default().into(),
+        console: Some(holdfast_console::router),
         acme: Default::default(),
         master_key: None,
     };

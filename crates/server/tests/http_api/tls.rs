@@ -1,19 +1,19 @@
 //! A server over TLS: known by the fingerprint of its cluster's authority, or by its certificate and a name.
 
-use crate::world::{NODE_ONE, OWNER, World, name};
-use api::{Client, ClientError, Fingerprint, NodeClient, routes};
+use crate::http_api::world::{NODE_ONE, OWNER, World, name};
 use futures_util::StreamExt;
+use holdfast_api::{Client, ClientError, Fingerprint, NodeClient, routes};
 use holdfast_server::{
     Options, Transport,
     peer::{ApiCertificates, Authority, Identity},
     router, serve_with,
 };
+use holdfast_types::{DurationMs, NodeId, Timestamp, history::Held, limits};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
-use types::{DurationMs, NodeId, Timestamp, history::Held, limits};
 
 /// What a member of a cluster of this name shows.
 fn identity(authority: &Authority) -> Identity {
@@ -63,7 +63,7 @@ async fn whoever_knows_the_fingerprint_is_served_and_a_join_secret_carries_it() 
     let client = Client::new(&at(second, &shown), Some(OWNER.to_owned())).expect("a client");
     client.read(routes::WHOAMI, &[]).await.expect("served by the other");
 
-    let request = api::JoinTokenRequest { expires_in: types::DurationMs::from_secs(60) };
+    let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
     let receipt = client.write(routes::JOIN_TOKENS, &[], world.id(), &request).await.expect("made");
     let secret = receipt.result.secret.expect("a secret");
     let pin = Fingerprint(shown.fingerprint().expect("a fingerprint")).to_string();
@@ -81,7 +81,7 @@ async fn another_authority_is_refused_with_both_shown_and_is_sent_nothing() {
     let head = world.core.head().event;
     let address = serve(&world, &theirs).await;
     let client = Client::new(&at(address, &ours), Some(OWNER.to_owned())).expect("a client");
-    let request = api::JoinTokenRequest { expires_in: types::DurationMs::from_secs(60) };
+    let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
     let error = client
         .write(routes::JOIN_TOKENS, &[], world.id(), &request)
         .await
@@ -170,10 +170,10 @@ async fn plain_http_is_told_that_tls_is_spoken_and_silence_holds_nobody_up() {
 #[tokio::test]
 async fn a_certificate_that_ends_is_replaced_while_the_server_runs() {
     let world = World::start().await;
-    let now = rt::Clock::now(&rt::SystemClock);
+    let now = holdfast_rt::Clock::now(&holdfast_rt::SystemClock);
     // This server's clock was so far behind that what it makes has ended for everybody else.
     let behind = now.minus(limits::API_CERTIFICATE_LIFE).minus(DurationMs::from_secs(3600));
-    let clock = Arc::new(rt::SimClock::new(behind));
+    let clock = Arc::new(holdfast_rt::SimClock::new(behind));
     let ours = Authority::make("ours", behind).expect("an authority");
     let print = identity(&ours).fingerprint().expect("a fingerprint");
     let shown = ApiCertificates::issued(ours, Vec::new(), clock.clone());
@@ -205,7 +205,7 @@ async fn whoever_has_the_authoritys_certificate_goes_by_address_and_name_from_tl
     let ours = authority("ours");
     let known = identity(&ours);
     let names = holdfast_server::peer::hosts(["one.example:7071"]);
-    let shown = ApiCertificates::issued(ours, names, Arc::new(rt::SystemClock));
+    let shown = ApiCertificates::issued(ours, names, Arc::new(holdfast_rt::SystemClock));
     let address = serve_this(&world, shown, Options::default()).await;
     let greet = async |config: Arc<rustls::ClientConfig>, name: &'static str| {
         let stream = TcpStream::connect(address).await.expect("connected");

@@ -1,28 +1,28 @@
 //! Volumes: their life through the API, the explanations of their guarded acts, and who gets the store's secrets.
 
-use crate::{
+use crate::http_api::{
     secrets::{KEYS, key_file},
     world::*,
 };
-use api::{
+use holdfast_api::{
     ActDone, ApplyRequest, AuditQuery, BackupStoreRequest, ClientError, Code, ConfirmedBy, EventsQuery,
     Explained, Problem, Receipt, TokenRequest, TokenRole, VolumeRow, VolumeState, VolumesQuery,
     operation::Write, routes,
 };
-use domain::{Actor, Command, Event, InstanceCommand, NodeCommand, NodeHealth};
+use holdfast_domain::{Actor, Command, Event, InstanceCommand, NodeCommand, NodeHealth};
+use holdfast_rt::{Clock as _, SimDisk};
 use holdfast_server::{
     Answer,
     encryption::{Keyring, Source},
 };
-use rt::{Clock as _, SimDisk};
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use types::{
+use holdfast_types::{
     ByteSize, Digest, DurationMs, EventId, Generation, InstanceId, NodeId, Timestamp, VolumeId,
     plan::{Lease, NodeRole},
     volume::{Backup, Condition, Handover, NodeVolumes, Proof, Snapshot, TaskResult, Usage, VolumeReport},
 };
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 const IMAGE: &str = "registry.test/shop:1";
 const DATA: &str = "/v1/orgs/main/apps/shop/envs/prod/volumes/data";
@@ -232,7 +232,10 @@ async fn a_volume_shows_its_state_its_use_and_its_last_proven_copy() {
     assert_eq!((row.state, row.used, &row.backups), (VolumeState::Detached, Some(mib(91)), &vec![backup]));
     assert_eq!(row.proven, "last proven copy: 6 h old, restored in 41 s");
     assert_eq!(row.full_at, Some(scene.world.clock.now().plus(DurationMs::from_secs(3 * 24 * 3600))));
-    assert_eq!(row.activity.as_ref().map(|text| text.chars().count()), Some(types::limits::DETAIL_CHARS));
+    assert_eq!(
+        row.activity.as_ref().map(|text| text.chars().count()),
+        Some(holdfast_types::limits::DETAIL_CHARS)
+    );
     assert_eq!(
         row.problems.iter().map(|it| &it.hint).collect::<Vec<_>>(),
         ["holdfast volumes grow data --size SIZE"]
@@ -672,7 +675,7 @@ async fn a_store_with_backups_is_replaced_only_by_a_guarded_act_and_its_secrets_
     let audit = world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
     assert!(json!(audit).to_string().contains("\"password\":\"[redacted]\""), "{audit:?}");
     let log = world.core.events(EventId::ZERO, 1000).expect("the log");
-    let stored: Vec<u8> = log.iter().flat_map(domain::codec::encode).collect();
+    let stored: Vec<u8> = log.iter().flat_map(holdfast_domain::codec::encode).collect();
     let all = json!([seen, explained, shown, events, audit, String::from_utf8_lossy(&stored)]).to_string();
     for secret in ["first-password", "second-password", "the-key-id", "the-secret-key"] {
         assert!(!all.contains(secret), "{secret} in {all}");

@@ -1,16 +1,16 @@
 //! The web page over real HTTP, without a browser: who gets in, what a form does, and that a page can do
 //! nothing that the API would not.
 
-use crate::{
+use crate::http_api::{
     logs::{ask, attend},
     world::*,
 };
-use api::{TokenRole, routes};
 use futures_util::StreamExt;
+use holdfast_api::{TokenRole, routes};
+use holdfast_rt::SimDisk;
+use holdfast_types::{EventId, limits};
 use reqwest::{Response, StatusCode};
-use rt::SimDisk;
 use std::collections::BTreeSet;
-use types::{EventId, limits};
 
 pub const PAGES: [&str; 13] = [
     "/",
@@ -132,7 +132,7 @@ impl<'a> Visitor<'a> {
 }
 
 fn encoded(fields: &[(&str, &str)]) -> String {
-    let part = |text: &str| api::routes::fill("/{x}", &[text])[1..].to_owned();
+    let part = |text: &str| holdfast_api::routes::fill("/{x}", &[text])[1..].to_owned();
     let pairs: Vec<String> =
         fields.iter().map(|(name, value)| format!("{}={}", part(name), part(value))).collect();
     pairs.join("&")
@@ -167,8 +167,8 @@ pub const PASSWORD: &str = "correct horse battery";
 /// Adds a member.
 pub async fn member(world: &World, called: &str, role: &str) {
     let member = serde_json::json!({ "name": called, "role": role, "password": PASSWORD }).to_string();
-    let request = world.bare("POST", api::routes::MEMBERS.path()).bearer_auth(OWNER).body(member);
-    let added = request.header(api::routes::IDEMPOTENCY_KEY, world.id().to_string()).send().await;
+    let request = world.bare("POST", holdfast_api::routes::MEMBERS.path()).bearer_auth(OWNER).body(member);
+    let added = request.header(holdfast_api::routes::IDEMPOTENCY_KEY, world.id().to_string()).send().await;
     assert_eq!(added.expect("an answer").status(), StatusCode::OK);
 }
 
@@ -331,7 +331,7 @@ async fn a_form_of_which_nobody_knows_the_outcome_can_be_sent_again_as_the_same_
     world.log.hold();
     let ((status, text), ()) = tokio::join!(visitor.post("scale", &fields), async {
         world.until_held().await;
-        world.log.fail_held(log::AppendError::Unknown);
+        world.log.fail_held(holdfast_log::AppendError::Unknown);
     });
     assert_eq!(status, StatusCode::GATEWAY_TIMEOUT, "{text}");
     assert_eq!(hidden(&text, "scale", "request_id"), id, "{text}");
@@ -406,13 +406,13 @@ async fn a_session_ends_with_its_token_with_time_and_with_a_logout() {
         text.split("class=\"secret\">").nth(1).and_then(|rest| rest.split('<').next()).expect("a secret");
     let short = Visitor::new(&world, secret).await;
     short.page("/").await;
-    world.clock.advance(types::DurationMs::from_secs(1799));
+    world.clock.advance(holdfast_types::DurationMs::from_secs(1799));
     short.page("/").await;
     visitor.page("/").await;
-    world.clock.advance(types::DurationMs::from_secs(1799));
+    world.clock.advance(holdfast_types::DurationMs::from_secs(1799));
     short.page("/").await;
     visitor.page("/").await;
-    world.clock.advance(types::DurationMs::from_secs(10));
+    world.clock.advance(holdfast_types::DurationMs::from_secs(10));
     assert!(short.is_out().await, "the token is over, so its session is");
     visitor.page("/").await;
     world.clock.advance(limits::SESSION_IDLE);
@@ -435,7 +435,7 @@ async fn the_pulse_tells_of_each_event_and_ends_with_the_session() {
     let first = soon("a pulse", pulse.chunk()).await.expect("bytes").expect("a line");
     let text = String::from_utf8_lossy(&first).into_owned();
     assert!(text.starts_with(&format!("data: {}", EventId::new(head.get() + 1))), "{text}");
-    let token = types::TokenId::from_u128(22);
+    let token = holdfast_types::TokenId::from_u128(22);
     world.owner().order(routes::TOKEN_REVOKE, &[&token], world.id()).await.expect("revoked");
     soon("the end", async { while let Ok(Some(_)) = pulse.chunk().await {} }).await;
     assert!(visitor.is_out().await);
@@ -475,17 +475,18 @@ fn acts(page: &str) -> impl Iterator<Item = String> {
 async fn a_form_is_shown_exactly_to_those_whose_role_the_api_lets_send_it() {
     let world = World::start().await;
     world.apply("registry.test/shop:1").await;
-    let password = api::Password::new("correct horse battery");
-    let ann = api::PersonRequest { name: name("ann"), role: TokenRole::Viewer, password: Some(password) };
+    let password = holdfast_api::Password::new("correct horse battery");
+    let ann =
+        holdfast_api::PersonRequest { name: name("ann"), role: TokenRole::Viewer, password: Some(password) };
     world.owner().write(routes::MEMBER_ADD, &[], world.id(), &ann).await.expect("a member");
     let unseen = format!("/requests?id={}", world.id());
     let mut shown = Vec::new();
     for role in TokenRole::ALL {
-        let request = api::TokenRequest {
+        let request = holdfast_api::TokenRequest {
             name: name(role.as_str()),
             role,
             org: None,
-            expires_in: types::DurationMs::from_secs(3600),
+            expires_in: holdfast_types::DurationMs::from_secs(3600),
             scopes: None,
         };
         let made =
@@ -523,7 +524,7 @@ async fn a_form_is_shown_exactly_to_those_whose_role_the_api_lets_send_it() {
 async fn the_audit_page_shows_what_was_attempted_and_chooses() {
     let world = World::audited(&SimDisk::new(1)).await;
     let executed = world.apply("registry.test/shop:1").await.request_id;
-    let (status, _) = problem(world.bare("POST", api::routes::TOKENS.path())).await;
+    let (status, _) = problem(world.bare("POST", holdfast_api::routes::TOKENS.path())).await;
     assert_eq!(status, 401);
     let visitor = Visitor::new(&world, OWNER).await;
     let all = visitor.page("/audit").await;
@@ -637,7 +638,7 @@ async fn an_open_page_keeps_no_session_from_falling_idle() {
     member(&world, "ann", "developer").await;
     let entered = enter(&world, None, &[("name", "ann"), ("password", PASSWORD)]).await;
     let (ann, bearer) = (Visitor::of(&world, &entered), Visitor::new(&world, VIEWER).await);
-    let step = types::DurationMs::from_secs(300);
+    let step = holdfast_types::DurationMs::from_secs(300);
     let open_for = async |half_hours: u64| {
         for _ in 0..half_hours * (limits::SESSION_IDLE.as_ms() / step.as_ms()) - 1 {
             world.clock.advance(step);
@@ -745,14 +746,18 @@ async fn what_the_page_answers_by_itself_is_written_down_like_what_the_api_answe
     assert!(!page.contains("has the outcome"), "{page}");
     assert!(owner.log_out().await.status().is_success(), "the page after it");
 
-    let rows =
-        world.owner().read_with(routes::AUDIT, &[], &api::AuditQuery::default()).await.expect("a page").rows;
+    let rows = world
+        .owner()
+        .read_with(routes::AUDIT, &[], &holdfast_api::AuditQuery::default())
+        .await
+        .expect("a page")
+        .rows;
     let told: Vec<(&str, &str, &str, Option<&str>)> = rows
         .iter()
         .filter(|row| row.act.is_none())
         .map(|row| (row.kind.as_str(), row.actor.as_str(), row.request.path.as_str(), row.code.as_deref()))
         .collect();
-    let token = |id| types::TokenId::from_u128(id).to_string();
+    let token = |id| holdfast_types::TokenId::from_u128(id).to_string();
     let (bearer, expired) = (token(21), token(24));
     let ann = world.core.state().person_names[&name("ann")].to_string();
     let stranger = (Some("unauthenticated"), Some("forbidden"));
@@ -762,7 +767,7 @@ async fn what_the_page_answers_by_itself_is_written_down_like_what_the_api_answe
             ("executed", bearer.as_str(), "/login", None),
             ("denied", "nobody", "/login", stranger.0),
             ("denied", expired.as_str(), "/login", stranger.0),
-            ("executed", ann.as_str(), api::routes::LOGIN.path(), None),
+            ("executed", ann.as_str(), holdfast_api::routes::LOGIN.path(), None),
             ("denied", "nobody", "/do/scale", stranger.1),
             ("denied", "nobody", "/do/scale", stranger.0),
             ("refused", bearer.as_str(), "/do/delete-env", Some("acknowledgement_required")),

@@ -1,19 +1,20 @@
 //! Webhooks with real receivers: what arrives, in which order, signed by whom, and what does not.
 
-use crate::{
+use crate::http_api::{
     server::{id, unlocked},
     staged::{edit, namespace, path},
     world::name,
 };
-use api::{
-    ChannelKind, ChannelRequest, Client, Code, DeliveryState, NamespaceRequest, SecretText,
-    StagedWriteRequest, WebhookMessage, WebhookRequest, WebhookRow, routes,
-};
 use axum::{
     Router, body::Bytes, extract::State, http::HeaderMap, http::StatusCode, response::Redirect, routing::post,
 };
-use egress::Policy;
+use holdfast_api::{
+    ChannelKind, ChannelRequest, Client, Code, DeliveryState, NamespaceRequest, SecretText,
+    StagedWriteRequest, WebhookMessage, WebhookRequest, WebhookRow, routes,
+};
+use holdfast_egress::Policy;
 use holdfast_server::{Config, Core, webhooks::Settings};
+use holdfast_types::{DurationMs, EventId, Name, NamespacePath};
 use std::{
     net::SocketAddr,
     path::Path,
@@ -25,7 +26,6 @@ use std::{
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use types::{DurationMs, EventId, Name, NamespacePath};
 
 /// An external webhook receiver.
 #[derive(Clone)]
@@ -121,12 +121,12 @@ impl Sender {
             org: name("main"),
             backups: None,
             providers: None,
-            console: Some(console::router),
+            console: Some(holdfast_console::router),
             acme: Default::default(),
             master_key: None,
             webhooks: Settings { again: DurationMs::from_ms(1), ..Settings::default() },
             egress: Policy::new(allow),
-            registries: egress::Policy::default().into(),
+            registries: holdfast_egress::Policy::default().into(),
             route_ports: Default::default(),
             server_names: Vec::new(),
             ranges: Default::default(),
@@ -146,7 +146,12 @@ impl Sender {
         Self { client, core, org, shop, shutdown }
     }
 
-    async fn create(&self, called: &str, url: &str, events: &[&str]) -> Result<String, api::ClientError> {
+    async fn create(
+        &self,
+        called: &str,
+        url: &str,
+        events: &[&str],
+    ) -> Result<String, holdfast_api::ClientError> {
         let events = events.iter().map(ToString::to_string).collect();
         let request = WebhookRequest { name: name(called), url: url.to_owned(), events, below: None };
         let receipt = self.client.write(routes::WEBHOOK_CREATE, &[&self.org], id(), &request).await?;
@@ -254,7 +259,7 @@ async fn what_is_not_taken_is_sent_again_given_up_and_sent_again_when_somebody_s
     let count = |state| rows.iter().filter(|row| row.state == state).count();
     assert_eq!((count(DeliveryState::GivenUp), count(DeliveryState::Waiting)), (3, 1));
     let mut given_up = rows.iter().filter(|row| row.state == DeliveryState::GivenUp);
-    assert!(given_up.all(|row| row.tries == types::limits::WEBHOOK_TRIES), "{rows:?}");
+    assert!(given_up.all(|row| row.tries == holdfast_types::limits::WEBHOOK_TRIES), "{rows:?}");
     receiver.is_back();
     sender.client.order(routes::WEBHOOK_RETRY, &[&sender.org, &chat], id()).await.expect("retried");
     sender.until("chat", delivered(4)).await;
@@ -295,7 +300,7 @@ async fn a_server_that_cannot_sign_gives_nothing_up_and_sends_it_when_its_key_is
             .await
             .expect("rows");
         failed = rows.into_iter().filter(|row| row.state == DeliveryState::Failed).collect();
-        if failed.len() > types::limits::WEBHOOK_TRIES as usize {
+        if failed.len() > holdfast_types::limits::WEBHOOK_TRIES as usize {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -357,14 +362,14 @@ async fn a_webhook_inside_of_a_network_is_refused_when_it_is_made_and_when_it_is
     // One that was made when it was allowed.
     let state = sender.core.state();
     let org = *state.org_names.get(&sender.org).expect("the first org");
-    let made = domain::webhooks::WebhookCommand::Create {
+    let made = holdfast_domain::webhooks::WebhookCommand::Create {
         org,
         name: name("old"),
         url: receiver.url().into(),
         kinds: vec![],
         below: None,
     };
-    sender.core.submit(domain::Command::Webhook(made), domain::Actor::System, None).await;
+    sender.core.submit(holdfast_domain::Command::Webhook(made), holdfast_domain::Actor::System, None).await;
     sender.write("1").await;
     let row = sender.until("old", |row| row.given_up == 1).await;
     assert_eq!(row.delivered, 0);
@@ -381,8 +386,11 @@ async fn channels_are_sent_alerts_and_their_url_is_in_no_answer_and_no_log() {
         let request = ChannelRequest { name: name(called), kind, secret_url, alerts: vec![alert.clone()] };
         client.write(routes::CHANNEL_CREATE, &[org], id(), &request).await.expect("created");
     }
-    let note = domain::BackupNote::Failed { step: domain::BackupStep::Backup, why: "no space".into() };
-    sender.core.submit(domain::Command::Backup(note), domain::Actor::System, None).await;
+    let note = holdfast_domain::BackupNote::Failed {
+        step: holdfast_domain::BackupStep::Backup,
+        why: "no space".into(),
+    };
+    sender.core.submit(holdfast_domain::Command::Backup(note), holdfast_domain::Actor::System, None).await;
     client.order(routes::CHANNEL_TEST, &[org, &"ops"], id()).await.expect("sent");
 
     let rows = loop {
@@ -413,7 +421,7 @@ async fn channels_are_sent_alerts_and_their_url_is_in_no_answer_and_no_log() {
     let (request, nothing) = (id(), serde_json::json!({}));
     let told = client.explain_act(&path, request, &nothing).await.expect("explained");
     assert_eq!(told.will, ["ops: no more notifications about backup.failed"]);
-    let confirmed = Some((told.token.as_str(), api::ConfirmedBy::Script));
-    client.run_act::<api::ActDone>(&path, request, confirmed, &nothing).await.expect("deleted");
+    let confirmed = Some((told.token.as_str(), holdfast_api::ConfirmedBy::Script));
+    client.run_act::<holdfast_api::ActDone>(&path, request, confirmed, &nothing).await.expect("deleted");
     assert_eq!(client.rows(routes::CHANNELS, &[org]).await.expect("rows").len(), 1);
 }

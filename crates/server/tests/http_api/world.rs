@@ -1,14 +1,19 @@
 //! A server to test: two orgs, every kind of token, two nodes, a registry that can be switched off.
 
-use api::{ApplyRequest, Client, Code, NodeClient, Problem, Receipt, routes};
-use domain::{
+use holdfast_api::{ApplyRequest, Client, Code, NodeClient, Problem, Receipt, routes};
+use holdfast_domain::{
     Actor, Command, Envelope, Event, InstanceCommand, Role, codec,
     config::{ConfigEvent, Who},
 };
+use holdfast_log::{Batch, Log, MemoryLog};
+use holdfast_oci::Standing;
+use holdfast_rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
 use holdfast_server::{Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret, router, serve};
-use log::{Batch, Log, MemoryLog};
-use oci::Standing;
-use rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
+use holdfast_types::{
+    ByteSize, Digest, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name, NamespaceId, NodeId,
+    OrgId, RequestId, Timestamp, TokenId,
+    plan::{Capacity, Lease, NodeRole, PinnedImage},
+};
 use std::{
     collections::BTreeSet,
     net::{Ipv6Addr, SocketAddr},
@@ -21,11 +26,6 @@ use std::{
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use types::{
-    ByteSize, Digest, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name, NamespaceId, NodeId,
-    OrgId, RequestId, Timestamp, TokenId,
-    plan::{Capacity, Lease, NodeRole, PinnedImage},
-};
 
 pub const OWNER: &str = "hf_owner";
 pub const VIEWER: &str = "hf_viewer";
@@ -144,7 +144,7 @@ fn beginning() -> Vec<Event> {
         node(TWO, "two", &[NodeRole::Agent]),
         token(32, None, Role::Node, Some(TWO), NODE_TWO, None),
         Event::NodeActivated { node: TWO },
-        Event::FormatRaised { format: types::limits::EVENT_FORMAT },
+        Event::FormatRaised { format: holdfast_types::limits::EVENT_FORMAT },
     ]
 }
 
@@ -168,7 +168,7 @@ async fn write(log: &MemoryLog, events: Vec<Event>) {
 
 impl World {
     pub async fn start() -> Self {
-        Self::with_streams(types::limits::STREAMS, types::limits::NODE_STREAMS).await
+        Self::with_streams(holdfast_types::limits::STREAMS, holdfast_types::limits::NODE_STREAMS).await
     }
 
     /// One whose journal lies on this disk.
@@ -217,7 +217,8 @@ impl World {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let images = images(registry.clone());
-        let mut options = Options { images: Some(images), console: Some(console::router), ..options };
+        let mut options =
+            Options { images: Some(images), console: Some(holdfast_console::router), ..options };
         if let Some(journal) = journal {
             let (audit, recorder) = Audit::of(Ok(journal), Some(ONE), core.clone());
             tokio::spawn(recorder.run(stop_driver.clone()));
@@ -276,8 +277,8 @@ impl World {
         for _ in 0..1000 {
             let probe = self.log.append(EventId::ZERO, Batch::new(vec![vec![0].into()])).await;
             match probe {
-                Err(log::AppendError::HeadMoved { head }) if head > self.log.head().event => return,
-                Err(log::AppendError::HeadMoved { .. }) => {
+                Err(holdfast_log::AppendError::HeadMoved { head }) if head > self.log.head().event => return,
+                Err(holdfast_log::AppendError::HeadMoved { .. }) => {
                     tokio::time::sleep(Duration::from_millis(10)).await
                 }
                 other => panic!("{other:?}"),
@@ -303,7 +304,7 @@ impl World {
 
     /// What Prometheus reads, without the label that each line has.
     pub async fn figures(&self) -> String {
-        let page = self.bare("GET", api::routes::METRICS.path()).send().await.expect("an answer");
+        let page = self.bare("GET", holdfast_api::routes::METRICS.path()).send().await.expect("an answer");
         let label = format!("holdfast_cluster=\"{}\"", self.core.cluster_id());
         let page = page.text().await.expect("text");
         assert!(page.lines().all(|line| line.starts_with('#') || line.contains(&label)), "{page}");

@@ -1,15 +1,15 @@
 //! Writes: one verdict for one request, whatever is sent again, lost or refused.
 
-use crate::world::*;
-use api::{
+use crate::http_api::world::*;
+use holdfast_api::{
     Client, ClientError, Code, DeployRequest, Outcome, Problem, RequestVerdict, RestartRequest,
     RollbackRequest, ScaleRequest, TokenRequest, TokenRole, operation::PathParams, routes,
 };
-use domain::{Actor, Command, RequestCommand};
+use holdfast_domain::{Actor, Command, RequestCommand};
+use holdfast_log::AppendError;
 use holdfast_server::Answer;
-use log::AppendError;
+use holdfast_types::{DurationMs, RequestId, limits};
 use std::sync::atomic::Ordering;
-use types::{DurationMs, RequestId, limits};
 
 fn refusal(error: ClientError) -> Problem {
     match error {
@@ -18,7 +18,7 @@ fn refusal(error: ClientError) -> Problem {
     }
 }
 
-async fn scale(client: &Client, id: RequestId, replicas: u32) -> Result<api::Receipt, ClientError> {
+async fn scale(client: &Client, id: RequestId, replicas: u32) -> Result<holdfast_api::Receipt, ClientError> {
     let (org, app, env) = place();
     client
         .write(routes::SCALE, &[&org, &app, &env], id, &ScaleRequest { process: name("web"), replicas })
@@ -133,9 +133,10 @@ async fn a_write_names_its_request_properly_or_is_not_executed() {
         )
     };
     assert_eq!(send("123").await.1.code, Code::InvalidRequestId);
-    let old = RequestId::from_parts(types::Timestamp::from_ms(5), 1);
+    let old = RequestId::from_parts(holdfast_types::Timestamp::from_ms(5), 1);
     assert_eq!(send(&old.to_string()).await.1.code, Code::RequestExpired);
-    let ahead = RequestId::from_parts(rt::Clock::now(&*world.clock).plus(DurationMs::from_secs(3600)), 1);
+    let ahead =
+        RequestId::from_parts(holdfast_rt::Clock::now(&*world.clock).plus(DurationMs::from_secs(3600)), 1);
     assert_eq!(send(&ahead.to_string()).await.1.code, Code::RequestAhead);
     assert_eq!(world.core.head().event, head);
     let seen = world.owner().read(routes::REQUEST, &[&old]).await.expect("an answer");
@@ -151,7 +152,7 @@ async fn of_a_request_that_was_forgotten_nobody_says_that_it_was_not_executed() 
     scale(&world.owner(), world.id(), 3).await.expect("executed");
     // As when the memory of outcomes is full.
     world.clock.advance(DurationMs::from_secs(60));
-    let forget = Command::Request(RequestCommand::MoveHorizon { to: rt::Clock::now(&*world.clock) });
+    let forget = Command::Request(RequestCommand::MoveHorizon { to: holdfast_rt::Clock::now(&*world.clock) });
     let forgotten = world.core.submit(forget, Actor::System, None).await;
     assert!(matches!(forgotten, Answer::Executed { .. }), "{forgotten:?}");
     let head = world.core.head().event;
@@ -335,9 +336,13 @@ async fn a_copy_for_which_the_queue_is_full_says_nothing_of_the_copy_that_is_que
     let mut crowd = Vec::new();
     while world.core.queued() < limits::COMMAND_QUEUE {
         let core = world.core.clone();
-        let command =
-            domain::Command::Deploy(domain::DeployCommand::Restart { env, ports: Default::default() });
-        crowd.push(tokio::spawn(async move { core.submit(command, domain::Actor::System, None).await }));
+        let command = holdfast_domain::Command::Deploy(holdfast_domain::DeployCommand::Restart {
+            env,
+            ports: Default::default(),
+        });
+        crowd.push(tokio::spawn(
+            async move { core.submit(command, holdfast_domain::Actor::System, None).await },
+        ));
         tokio::task::yield_now().await;
     }
     let copy = refusal(scale(&world.owner(), id, 9).await.expect_err("full"));
@@ -447,7 +452,8 @@ async fn a_plan_says_what_would_change_and_writes_nothing() {
     assert!(!same.warnings.iter().any(|warning| warning.contains("under way")), "{:?}", same.warnings);
     scale(&world.owner(), world.id(), 5).await.expect("scaled");
     let mut next = shop("registry.test/shop:2");
-    next.manifest.processes.get_mut(&name("web")).expect("web").memory = types::ByteSize::from_mib(128);
+    next.manifest.processes.get_mut(&name("web")).expect("web").memory =
+        holdfast_types::ByteSize::from_mib(128);
     let plan = world.owner().plan(&name("main"), &next).await.expect("a plan");
     let shown: Vec<_> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(shown, ["image.ref", "image.digest", "processes.web.memory"]);
@@ -464,7 +470,7 @@ async fn a_plan_says_what_would_change_and_writes_nothing() {
 async fn a_secret_or_a_namespace_alone_is_a_change_and_a_missing_secret_is_named() {
     let world = World::start().await;
     world.apply("registry.test/shop:1").await;
-    crate::config::make(&world, "shop", Default::default()).await;
+    crate::http_api::config::make(&world, "shop", Default::default()).await;
     let mut next = shop("registry.test/shop:1");
     next.manifest.secrets.required.insert("API_KEY".parse().expect("a name"));
     next.manifest.config.namespaces.push("shop".parse().expect("a namespace"));
@@ -488,8 +494,8 @@ async fn what_a_plan_showed_is_applied_without_asking_its_registry_again() {
     let asked = || world.registry.asked.load(Ordering::SeqCst);
     let request = shop("registry.test/shop:1");
     let shown = owner.plan(&org, &request).await.expect("planned").image;
-    let apply = async |digest: &types::Digest| {
-        let request = api::ApplyRequest { digest: Some(digest.clone()), ..request.clone() };
+    let apply = async |digest: &holdfast_types::Digest| {
+        let request = holdfast_api::ApplyRequest { digest: Some(digest.clone()), ..request.clone() };
         owner
             .write(routes::APPLY, &[&org], world.id(), &request)
             .await
@@ -530,7 +536,7 @@ async fn if_match_lets_only_those_write_who_saw_what_is_there() {
             .bearer_auth(OWNER)
             .header("if-match", "*")
             .header(routes::IDEMPOTENCY_KEY, world.id().to_string())
-            .json(&api::ApplyRequest { env: name("new"), ..shop("registry.test/shop:1") }),
+            .json(&holdfast_api::ApplyRequest { env: name("new"), ..shop("registry.test/shop:1") }),
     )
     .await;
     assert_eq!(new.code, Code::PreconditionFailed);
@@ -588,8 +594,11 @@ async fn a_tokens_secret_is_shown_once() {
         world.client(&secret).read(routes::WHOAMI, &[]).await.expect_err("expired").code(),
         Some(Code::Unauthenticated)
     );
-    let page =
-        world.owner().read_with(routes::EVENTS, &[], &api::EventsQuery::default()).await.expect("events");
+    let page = world
+        .owner()
+        .read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default())
+        .await
+        .expect("events");
     let text = serde_json::to_string(&page.events).expect("JSON");
     assert!(!text.contains(&secret) && !text.contains("\"hash\""));
 }

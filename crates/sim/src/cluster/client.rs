@@ -6,13 +6,13 @@ use crate::{
     invariants::{ages_are_true, linearizable},
     workload,
 };
-use domain::State;
-use log::Log;
-use rt::{Process, SimTasks};
-use server::{Answer, Proposal};
+use holdfast_domain::State;
+use holdfast_log::Log;
+use holdfast_rt::{Process, SimTasks};
+use holdfast_server::{Answer, Proposal};
+use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::Instant};
-use types::NodeId;
 
 /// How long a client waits for an answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -55,7 +55,7 @@ pub(crate) async fn client(world: Arc<World>) {
 
 /// Reads from any member, without waiting for the previous response.
 pub(crate) async fn reader(world: Arc<World>, seed: u64) {
-    let random = rt::SimRandom::new(seed);
+    let random = holdfast_rt::SimRandom::new(seed);
     loop {
         tokio::time::sleep(Duration::from_millis(1 + random.below(20))).await;
         let nodes = world.nodes();
@@ -134,9 +134,9 @@ async fn read_aged(world: &Arc<World>, node: NodeId) {
     let era = world.era_of(node);
     let read = in_process(process, async move {
         let current = log.current(core.readable());
-        rt::yield_now().await;
+        holdfast_rt::yield_now().await;
         let event = core.readable();
-        rt::yield_now().await;
+        holdfast_rt::yield_now().await;
         Some((event, Instant::now() - log.elapsed(current?)?))
     });
     let Some(read) = read.await else { return };

@@ -1,10 +1,10 @@
 //! The wall clocks of machines: each runs with the simulated time, a little too fast or too slow, and can be set.
 
 use super::world::START;
-use rt::Clock;
+use holdfast_rt::Clock;
+use holdfast_types::{DurationMs, Timestamp};
 use std::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
-use types::{DurationMs, Timestamp};
 
 /// A wall clock. It keeps running when the processes of its machine end.
 #[derive(Debug)]

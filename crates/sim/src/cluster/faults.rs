@@ -6,10 +6,10 @@ use super::{
     recovery,
     world::{Era, Power, World},
 };
-use log::cluster::{Failover, Promotion};
-use rt::{Fault, Operation, SimTasks};
+use holdfast_log::cluster::{Failover, Promotion};
+use holdfast_rt::{Fault, Operation, SimTasks};
+use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
-use types::NodeId;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,7 +230,7 @@ fn victim(world: &Arc<World>) -> NodeId {
 /// Starts a task that belongs to no process.
 pub(super) fn in_world(future: impl Future<Output = ()> + 'static) {
     if let Some(tasks) = SimTasks::here() {
-        tasks.spawn_in(rt::Process::default(), future);
+        tasks.spawn_in(holdfast_rt::Process::default(), future);
     }
 }
 

@@ -8,11 +8,11 @@ use super::{
     world::{Power, World},
 };
 use crate::Violation;
-use log::cluster::Failover;
-use rt::SimTasks;
+use holdfast_log::cluster::Failover;
+use holdfast_rt::SimTasks;
+use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
-use types::NodeId;
 
 /// Writes are executed elsewhere within this.
 const GOES_ON: Duration = Duration::from_secs(15);

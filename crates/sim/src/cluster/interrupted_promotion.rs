@@ -14,17 +14,17 @@ use super::{
     world::{Power, World},
 };
 use crate::Violation;
-use log::{
+use holdfast_log::{
     Log,
     cluster::{Failover, Promotion},
 };
-use rt::{Fault, SimRandom, SimTasks};
+use holdfast_rt::{Fault, SimRandom, SimTasks};
+use holdfast_types::NodeId;
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::Instant;
-use types::NodeId;
 
 /// Which machine loses power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

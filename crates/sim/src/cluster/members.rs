@@ -13,16 +13,16 @@ use super::{
     world::{Era, Membership, Power, START, World, lock},
 };
 use crate::{Violation, workload};
-use domain::{Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, NewToken};
-use log::cluster::ClusterLog;
-use rt::{Process, Random, SimDisk, SimRandom, SimTasks};
-use server::{
+use holdfast_domain::{Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, NewToken};
+use holdfast_log::cluster::ClusterLog;
+use holdfast_rt::{Process, Random, SimDisk, SimRandom, SimTasks};
+use holdfast_server::{
     Answer, Core, Proposal,
     cluster::{MembershipInput, reconcile_members},
 };
+use holdfast_types::{NodeId, RequestId, Timestamp, TokenId};
 use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};
 use tokio::time::Instant;
-use types::{NodeId, RequestId, Timestamp, TokenId};
 
 /// The maximum interval between membership reconciliations.
 const TICK: Duration = Duration::from_millis(100);
@@ -154,7 +154,7 @@ pub(crate) fn voters(world: &World, era: Era) -> Option<BTreeSet<NodeId>> {
     let leader = world.decides(era)?;
     let (_, log) = world.running(leader)?;
     let (_, core) = world.core(leader)?;
-    let log::cluster::Status { voters, firm, .. } = log.status();
+    let holdfast_log::cluster::Status { voters, firm, .. } = log.status();
     let state = core.state();
     let recovered = world.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
     let declared = state.members.iter().filter(|(_, member)| {
@@ -288,7 +288,7 @@ pub(crate) fn present(world: &World, era: Era) -> BTreeSet<NodeId> {
     };
     let recovered = world.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
     let state = core.state();
-    let is_one = |member: &domain::state::MemberState| {
+    let is_one = |member: &holdfast_domain::state::MemberState| {
         member.is_present() && recovered.is_none_or(|event| member.admitted.get() > event)
     };
     state.members.iter().filter(|(_, member)| is_one(member)).map(|(node, _)| *node).collect()

@@ -37,8 +37,8 @@ pub use slow_epoch::{SlowEpoch, slow_epoch};
 pub use tally::Tally;
 
 use crate::Violation;
-use log::{cluster::Failover, wal};
-use rt::{SimRandom, SimTasks};
+use holdfast_log::{cluster::Failover, wal};
+use holdfast_rt::{SimRandom, SimTasks};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use world::World;
 

@@ -4,11 +4,11 @@
 use super::{faults::in_world, world::World};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use log::cluster::{Member, Transport, TransportError};
-use rt::{Process, SimTasks};
+use holdfast_log::cluster::{Member, Transport, TransportError};
+use holdfast_rt::{Process, SimTasks};
+use holdfast_types::NodeId;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
-use types::NodeId;
 
 type Answer = Result<Bytes, TransportError>;
 

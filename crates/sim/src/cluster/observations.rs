@@ -5,12 +5,12 @@ use crate::{
     Violation,
     invariants::{ages_are_true, append_only, gapless_order, one_authority},
 };
-use log::{Authority, Head, Record, cluster::Promotion};
-use rt::Process;
-use server::{Answer, Proposal};
+use holdfast_log::{Authority, Head, Record, cluster::Promotion};
+use holdfast_rt::Process;
+use holdfast_server::{Answer, Proposal};
+use holdfast_types::{Epoch, EventId, NodeId, Term};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
-use types::{Epoch, EventId, NodeId, Term};
 
 /// One call of a client, of the many that may carry the same request.
 #[derive(Clone, Debug)]

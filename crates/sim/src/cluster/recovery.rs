@@ -13,10 +13,10 @@ use crate::{
     Violation,
     invariants::{acked_is_durable, no_confirmation_no_act},
 };
-use log::{Head, cluster::recover, wal};
-use rt::{Disk, Fault, Random, SimDisk};
+use holdfast_log::{Head, cluster::recover, wal};
+use holdfast_rt::{Disk, Fault, Random, SimDisk};
+use holdfast_types::NodeId;
 use std::{path::Path, sync::Arc, time::Duration};
-use types::NodeId;
 
 /// The name of the cluster that was recovered.
 pub(crate) const RECOVERED: &str = "sim-recovered";

@@ -14,11 +14,11 @@ use crate::{
         promotion_is_atomic, request_runs_once, views_are_folds,
     },
 };
-use log::{Log, cluster::Failover};
-use rt::SimTasks;
+use holdfast_log::{Log, cluster::Failover};
+use holdfast_rt::SimTasks;
+use holdfast_types::{EventId, NodeId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
-use types::{EventId, NodeId};
 
 /// A healthy cluster forms within this time.
 pub(crate) const FORMED: Duration = Duration::from_secs(20);
@@ -56,7 +56,7 @@ pub(crate) async fn whole(world: Arc<World>) {
             return;
         }
     }
-    clients.iter().for_each(rt::JoinHandle::abort);
+    clients.iter().for_each(holdfast_rt::JoinHandle::abort);
     faults::heal(&world);
     let rests = rest(&world, &tasks).await;
     if rests
@@ -80,7 +80,7 @@ pub(crate) fn broken(world: &World, tasks: &SimTasks) -> bool {
 pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
     let healed = Instant::now();
     let mut written = None;
-    let mut promoting: Option<rt::JoinHandle<()>> = None;
+    let mut promoting: Option<holdfast_rt::JoinHandle<()>> = None;
     let mut sent = Vec::new();
     let mut corrected = false;
     while healed.elapsed() < RESTS {
@@ -152,7 +152,7 @@ pub(crate) fn leader(world: &World) -> Option<NodeId> {
     world.decides(world.era())
 }
 
-fn is_over(handle: &mut rt::JoinHandle<()>) -> bool {
+fn is_over(handle: &mut holdfast_rt::JoinHandle<()>) -> bool {
     use futures_util::FutureExt;
     handle.now_or_never().is_some()
 }
@@ -160,16 +160,16 @@ fn is_over(handle: &mut rt::JoinHandle<()>) -> bool {
 pub(crate) async fn write(
     world: &Arc<World>,
     leader: NodeId,
-    sent: &mut Vec<server::Proposal>,
+    sent: &mut Vec<holdfast_server::Proposal>,
 ) -> Option<EventId> {
     let (_, core) = world.core(leader)?;
     let state = core.state();
     let proposals = crate::workload::proposals(&state, &world.random, world.now(), sent);
     let proposal = proposals.into_iter().find(|proposal| proposal.request.is_some())?;
     match client::ask(world, leader, proposal).await? {
-        server::Answer::Executed { event, .. } => Some(event),
-        server::Answer::Refused { event, .. } => event,
-        server::Answer::Unavailable { .. } | server::Answer::Unknown { .. } => None,
+        holdfast_server::Answer::Executed { event, .. } => Some(event),
+        holdfast_server::Answer::Refused { event, .. } => event,
+        holdfast_server::Answer::Unavailable { .. } | holdfast_server::Answer::Unknown { .. } => None,
     }
 }
 
@@ -210,7 +210,7 @@ pub(crate) fn check_invariants(world: &Arc<World>) {
         check(folds.map_err(|violation| violation.of(number(node))));
         let mut epochs = Vec::new();
         let scanned = world.with_machine(node, |machine| {
-            log::wal::scan(&machine.disk, &dir(), EventId::ZERO, |header, parts| {
+            holdfast_log::wal::scan(&machine.disk, &dir(), EventId::ZERO, |header, parts| {
                 epochs.push(one_authority::Entry::of(header, parts));
             })
         });

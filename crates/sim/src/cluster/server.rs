@@ -9,17 +9,17 @@ use super::{
     world::{Era, World, dir, has_log},
 };
 use crate::{Violation, invariants::gapless_order};
-use domain::{Actor, plan::Step};
-use log::{
+use holdfast_domain::{Actor, plan::Step};
+use holdfast_log::{
     Log, ReadError,
     cluster::{ClusterLog, Member, Options},
     wal::Wal,
 };
-use rt::{Process, SimRandom, SimTaskSpawner};
-use server::Core;
+use holdfast_rt::{Process, SimRandom, SimTaskSpawner};
+use holdfast_server::Core;
+use holdfast_types::{EventId, NodeId};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
-use types::{EventId, NodeId};
 
 /// How often the leader checks whether to advance the request horizon.
 const FORGETS: Duration = Duration::from_millis(500);
@@ -64,10 +64,10 @@ pub(crate) async fn live(
     });
     let Running { log, core, stop } = running;
     let recovered_at = world.with_machine(node, |machine| machine.cluster.recovered_at).flatten();
-    rt::spawn(members::keep(node, log.clone(), core.clone(), recovered_at));
-    rt::spawn(forget(core));
-    rt::spawn(watch_authority(Arc::clone(&world), node, process, log.clone()));
-    rt::spawn(read_along(Arc::clone(&world), node, disk.clone(), log.clone()));
+    holdfast_rt::spawn(members::keep(node, log.clone(), core.clone(), recovered_at));
+    holdfast_rt::spawn(forget(core));
+    holdfast_rt::spawn(watch_authority(Arc::clone(&world), node, process, log.clone()));
+    holdfast_rt::spawn(read_along(Arc::clone(&world), node, disk.clone(), log.clone()));
     driver.run(stop.clone()).await;
     if stop.is_cancelled() {
         log.close();
@@ -83,8 +83,8 @@ fn begin(
     process: Process,
     disk: &LifeDisk,
     clock: Arc<MachineClock>,
-) -> Result<(Running, server::Driver), String> {
-    let door: Arc<dyn rt::Disk> = Arc::new(disk.clone());
+) -> Result<(Running, holdfast_server::Driver), String> {
+    let door: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
     let dir = dir();
     if !has_log(disk).map_err(|error| error.to_string())? {
         let made = match world.with_machine(node, |machine| machine.founds) {
@@ -106,7 +106,7 @@ fn begin(
     let line = Arc::new(MemberTransport { world: Arc::clone(world), from: node, process });
     // The writer may report it from any task; the process ends with the next one.
     let world_ = Arc::clone(world);
-    let fatal = Box::new(move |error: &rt::DiskError| world_.die(node, process, &error.to_string()));
+    let fatal = Box::new(move |error: &holdfast_rt::DiskError| world_.die(node, process, &error.to_string()));
     let (log, recovered) = ClusterLog::open(door, Path::new(&dir), options, &SimTaskSpawner, line, fatal)
         .map_err(|error| chain(&error))?;
     world.count(|tally| tally.tails_cut += u64::from(recovered.dropped.is_some()));
@@ -159,7 +159,7 @@ async fn forget(core: Core) {
         tokio::time::sleep(FORGETS).await;
         let (state, now) = (core.state(), core.now());
         let may = core.leads() && core.clocks().all.time.is_some();
-        let steps = if may { domain::plan::garbage(&state, now) } else { Vec::new() };
+        let steps = if may { holdfast_domain::plan::garbage(&state, now) } else { Vec::new() };
         for Step { command, .. } in steps {
             core.submit(command, Actor::System, None).await;
         }

@@ -8,14 +8,14 @@ use super::{
     world::{World, dir},
 };
 use crate::invariants::one_authority;
-use log::{Log, cluster::Failover};
-use rt::{SimRandom, SimTasks};
+use holdfast_log::{Log, cluster::Failover};
+use holdfast_rt::{SimRandom, SimTasks};
+use holdfast_types::{EventId, NodeId};
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::Instant;
-use types::{EventId, NodeId};
 
 /// The result of the scenario.
 #[derive(Clone, Debug)]
@@ -102,7 +102,7 @@ async fn whole(world: Arc<World>, lost: bool, came: Arc<Mutex<(bool, usize, bool
 fn epochs(world: &World, node: NodeId) -> usize {
     let mut opened = 0;
     let scanned = world.with_machine(node, |machine| {
-        log::wal::scan(&machine.disk, &dir(), EventId::ZERO, |header, parts| {
+        holdfast_log::wal::scan(&machine.disk, &dir(), EventId::ZERO, |header, parts| {
             opened += usize::from(one_authority::Entry::of(header, parts).opens == Some(node));
         })
     });

@@ -13,12 +13,13 @@ use crate::{
     invariants::{one_authority, time_is_of_a_majority},
 };
 use bytes::Bytes;
-use domain::{Event, codec};
-use log::{
+use holdfast_domain::{Event, codec};
+use holdfast_log::{
     Record,
     cluster::{ClusterLog, Message, TransportError},
 };
-use rt::{Process, SimDisk, SimRandom, SimTasks};
+use holdfast_rt::{Process, SimDisk, SimRandom, SimTasks};
+use holdfast_types::{DurationMs, NodeId, Timestamp};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -29,7 +30,6 @@ use std::{
     time::Duration,
 };
 use tokio::sync::oneshot;
-use types::{DurationMs, NodeId, Timestamp};
 
 /// The time at which every clock begins.
 pub(crate) const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
@@ -236,7 +236,7 @@ impl World {
     /// The node of this cluster that decides, and its process.
     pub(crate) fn decides(&self, era: Era) -> Option<NodeId> {
         let decides = |node: &NodeId| {
-            self.running(*node).is_some_and(|(_, log)| log::Log::authority(&log).borrow().is_some())
+            self.running(*node).is_some_and(|(_, log)| holdfast_log::Log::authority(&log).borrow().is_some())
         };
         self.nodes_of(era).into_iter().find(decides)
     }
@@ -357,7 +357,7 @@ impl World {
         Some((life.process, life.running?.log))
     }
 
-    pub(crate) fn core(&self, node: NodeId) -> Option<(Process, ::server::Core)> {
+    pub(crate) fn core(&self, node: NodeId) -> Option<(Process, holdfast_server::Core)> {
         let life = self.life(node)?;
         Some((life.process, life.running?.core))
     }
@@ -487,6 +487,6 @@ pub(crate) enum Power {
 }
 
 /// Whether there is a log on this machine's disk.
-pub(crate) fn has_log(disk: &LifeDisk) -> Result<bool, rt::DiskError> {
-    log::wal::Wal::exists(disk, Path::new(&dir()))
+pub(crate) fn has_log(disk: &LifeDisk) -> Result<bool, holdfast_rt::DiskError> {
+    holdfast_log::wal::Wal::exists(disk, Path::new(&dir()))
 }

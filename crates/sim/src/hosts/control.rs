@@ -2,18 +2,18 @@
 
 use super::{Mistake, Tally, machine::Machine};
 use crate::invariants::partial_view_removes_nothing::Heard;
-use domain::{
+use holdfast_domain::{
     Actor, Alert, Command, Confirmation, Confirmed, Content, Context, Envelope, Event, InstanceCommand,
     NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, State,
     plan::{self, Observed, RoleStatus, Step},
     volumes::VolumeEvent,
 };
-use rt::{Random, SimRandom};
-use std::{collections::BTreeSet, fmt::Display, net::Ipv6Addr, sync::Arc};
-use types::{
+use holdfast_rt::{Random, SimRandom};
+use holdfast_types::{
     DurationMs, Epoch, Generation, InstanceId, NodeId, Timestamp, VolumeId,
     plan::{Change, NodeRole, Transition},
 };
+use std::{collections::BTreeSet, fmt::Display, net::Ipv6Addr, sync::Arc};
 
 const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
 
@@ -100,7 +100,7 @@ impl Control {
     pub fn submit(&mut self, command: &Command) -> Result<Vec<Event>, Rejection> {
         let (now, actor, random) = (self.now, Actor::System, self.ids.u128());
         let context = Context { now, actor, judged: None, request: None, cause: None, random };
-        let mut events = domain::decide(&self.state, command, &context)?.events;
+        let mut events = holdfast_domain::decide(&self.state, command, &context)?.events;
         for event in &mut events {
             if let Event::InstanceAllocated { node, address, .. } = event
                 && self.mistake == Some(Mistake::AddressesReused)

@@ -1,8 +1,8 @@
 //! What goes wrong with hosts and leaders, and the repair of it all.
 
 use super::{machine::soon, world::World};
-use domain::{Command, NodeCommand};
-use types::{ByteSize, Timestamp, plan::NodeRole};
+use holdfast_domain::{Command, NodeCommand};
+use holdfast_types::{ByteSize, Timestamp, plan::NodeRole};
 
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 

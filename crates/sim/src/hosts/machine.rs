@@ -1,12 +1,12 @@
 //! A simulated host: an agent and an edge that do what their stored plans say, with or without a control plane.
 
 use super::volumes::Disk;
-use rt::SimRandom;
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_rt::SimRandom;
+use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp, VolumeId,
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The tag of images whose processes never become ready.
 pub(super) const BROKEN: &str = "broken";

@@ -20,8 +20,8 @@ mod workload;
 mod world;
 
 use crate::{Violation, cluster::tally::tally};
+use holdfast_types::DurationMs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use types::DurationMs;
 use world::World;
 
 /// One step of simulated time.

@@ -5,18 +5,18 @@ use super::{
     workload::{name, pick},
     world::World,
 };
-use domain::{
+use holdfast_domain::{
     Command, Content, Rejection,
     volumes::{Restore, Rooms, Source, Volume, VolumeCommand, room},
 };
-use rt::SimRandom;
-use std::collections::BTreeMap;
-use types::{
+use holdfast_rt::SimRandom;
+use holdfast_types::{
     ByteSize, InstanceId, NodeId, VolumeId,
     manifest::{self, Manifest},
     plan::{InstanceSpec, Reason},
     volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumeReport},
 };
+use std::collections::BTreeMap;
 
 /// The most memory of an instance, and the most that the volumes of one replica take.
 const LARGEST: ByteSize = ByteSize::from_mib(256);

@@ -6,13 +6,12 @@ use super::{
     world::World,
 };
 use crate::workload::{begin, token};
-use domain::{
+use holdfast_domain::{
     Addressing, AppCommand, Command, Content, DeployCommand, Event, NodeCommand, Ports,
     volumes::VolumeCommand,
 };
-use rt::SimRandom;
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_rt::SimRandom;
+use holdfast_types::{
     ByteSize, Digest, DurationMs, Labels, MilliCpu, Name,
     manifest::{
         DeployPolicy, EnvLabel, Image, Manifest, Network, Placement, Port, Process, Route, RouteMode, SCHEMA,
@@ -20,6 +19,7 @@ use types::{
     },
     plan::{Capacity, NodeRole, PinnedImage},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 const APPS: [&str; 3] = ["shop", "blog", "mail"];
 

@@ -12,13 +12,13 @@ use crate::{
         route_is_never_crossed, unique_runs_once,
     },
 };
-use domain::{
+use holdfast_domain::{
     Command, InstanceCommand, node_plans,
     plan::{self, Step},
     volumes::VolumeCommand,
 };
-use rt::SimRandom;
-use types::{
+use holdfast_rt::SimRandom;
+use holdfast_types::{
     Generation,
     history::follows,
     limits,

@@ -1,9 +1,9 @@
 //! `acked_is_durable`: an executed outcome survives any crash, and so does a refusal.
 
 use crate::{History, Violation, cluster::Observations};
-use domain::State;
-use server::{Answer, Sequencer};
-use types::{Epoch, EventId};
+use holdfast_domain::State;
+use holdfast_server::{Answer, Sequencer};
+use holdfast_types::{Epoch, EventId};
 
 /// The invariant's name.
 pub const NAME: &str = "acked_is_durable";

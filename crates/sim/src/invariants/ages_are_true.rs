@@ -1,8 +1,8 @@
 //! `ages_are_true`: a read that states an age includes everything known to be acknowledged that long ago.
 
 use crate::Violation;
+use holdfast_types::EventId;
 use tokio::time::Instant;
-use types::EventId;
 
 /// The invariant's name.
 pub const NAME: &str = "ages_are_true";

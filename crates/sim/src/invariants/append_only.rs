@@ -1,7 +1,7 @@
 //! `append_only`: an event once read is the same for ever, byte for byte.
 
 use crate::{History, Violation};
-use log::Record;
+use holdfast_log::Record;
 
 /// The invariant's name.
 pub const NAME: &str = "append_only";
@@ -23,7 +23,7 @@ pub fn check(history: &History, now: &[Record]) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{Epoch, EventId};
+    use holdfast_types::{Epoch, EventId};
 
     fn records(texts: &[&'static str]) -> Vec<Record> {
         let record = |(place, text): (usize, &&'static str)| Record {

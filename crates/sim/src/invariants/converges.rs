@@ -6,11 +6,11 @@ use crate::{
     Violation,
     hosts::machine::{Machine, Stage},
 };
-use domain::{
+use holdfast_domain::{
     NodeHealth, State, node_plans,
     state::{Instance, InstanceState},
 };
-use types::{
+use holdfast_types::{
     NodeId,
     plan::{NodePlan, NodeRole},
 };

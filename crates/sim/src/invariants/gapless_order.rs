@@ -1,8 +1,8 @@
 //! `gapless_order`: ids are 1, 2, 3, …; a reader by cursor misses none and sees none twice.
 
 use crate::Violation;
-use log::{Head, ReadError, Record};
-use types::EventId;
+use holdfast_log::{Head, ReadError, Record};
+use holdfast_types::EventId;
 
 /// The invariant's name.
 pub const NAME: &str = "gapless_order";
@@ -50,12 +50,12 @@ pub fn check(head: Head, all: &[Record]) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::Epoch;
+    use holdfast_types::Epoch;
 
     #[test]
     fn a_gap_a_double_and_a_short_read_are_seen() {
-        let log = log::MemoryLog::new();
-        let head = |event| Head { event: EventId::new(event), ..log::Log::head(&log) };
+        let log = holdfast_log::MemoryLog::new();
+        let head = |event| Head { event: EventId::new(event), ..holdfast_log::Log::head(&log) };
         let record = |id| Record { id: EventId::new(id), epoch: Epoch::new(1), bytes: "e".into() };
         assert_eq!(check(head(2), &[record(1), record(2)]), Ok(()));
         assert!(check(head(2), &[record(1), record(3)]).is_err());

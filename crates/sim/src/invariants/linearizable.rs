@@ -7,9 +7,9 @@
 
 use super::request_runs_once;
 use crate::{Violation, cluster::Observations};
-use server::Answer;
+use holdfast_server::Answer;
+use holdfast_types::RequestId;
 use std::collections::BTreeSet;
-use types::RequestId;
 
 /// The invariant's name.
 pub const NAME: &str = "linearizable";

@@ -3,7 +3,7 @@
 //! with the two of a hand-over counted once.
 
 use crate::{Violation, hosts::machine::Machine};
-use domain::State;
+use holdfast_domain::State;
 
 /// The invariant's name.
 pub const NAME: &str = "memory_is_never_oversubscribed";

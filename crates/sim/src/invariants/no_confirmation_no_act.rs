@@ -8,10 +8,10 @@ use crate::{
     Violation,
     cluster::{Observations, PromotionRequest},
 };
-use domain::{Confirmation, Event, codec};
-use log::cluster::{Failover, Promotion};
+use holdfast_domain::{Confirmation, Event, codec};
+use holdfast_log::cluster::{Failover, Promotion};
+use holdfast_types::NodeId;
 use std::collections::BTreeSet;
-use types::NodeId;
 
 /// The invariant's name.
 pub const NAME: &str = "no_confirmation_no_act";
@@ -88,7 +88,7 @@ fn removals(observed: &Observations) -> Result<BTreeSet<NodeId>, Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{Epoch, EventId, Term};
+    use holdfast_types::{Epoch, EventId, Term};
 
     const BY_ITSELF: &str = "elected";
 

@@ -3,8 +3,8 @@
 
 use crate::{Violation, cluster::Observations};
 use bytes::Bytes;
-use log::{EntryHeader, Kind, wal::read_epoch};
-use types::{Epoch, EventId, NodeId, Term};
+use holdfast_log::{EntryHeader, Kind, wal::read_epoch};
+use holdfast_types::{Epoch, EventId, NodeId, Term};
 
 /// The invariant's name.
 pub const NAME: &str = "one_authority";
@@ -89,7 +89,7 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
 mod tests {
     use super::*;
     use crate::cluster::Claim;
-    use rt::Process;
+    use holdfast_rt::Process;
 
     fn entry(epoch: u64, node: u128, opens: bool) -> Entry {
         let node = NodeId::from_u128(node);

@@ -10,8 +10,8 @@ use crate::{
     Violation,
     hosts::machine::{Machine, Stage},
 };
+use holdfast_types::{InstanceId, volume::Origin};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{InstanceId, volume::Origin};
 
 /// The invariant's name.
 pub const NAME: &str = "one_writer";

@@ -6,9 +6,9 @@
 //! - An instance is stopped before the drain limit only if it is in the real plan of no edge that may be alive.
 
 use crate::{Violation, hosts::machine::Machine};
-use domain::{Command, InstanceCommand, NodeCommand, NodeHealth, State, state::InstanceState};
+use holdfast_domain::{Command, InstanceCommand, NodeCommand, NodeHealth, State, state::InstanceState};
+use holdfast_types::{DurationMs, InstanceId, NodeId, Timestamp, plan::NodeRole};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{DurationMs, InstanceId, NodeId, Timestamp, plan::NodeRole};
 
 /// The invariant's name.
 pub const NAME: &str = "partial_view_removes_nothing";
@@ -62,7 +62,9 @@ impl View<'_> {
     fn check_loss(&self, id: InstanceId) -> Option<String> {
         let (state, lost) = (self.state, &self.state.instances[&id]);
         let last = self.heard.last.get(&(lost.node, NodeRole::Agent));
-        if last.is_some_and(|last| self.now < last.plus(self.heard.lease.min(types::limits::LEASE_SUSPECT))) {
+        if last.is_some_and(|last| {
+            self.now < last.plus(self.heard.lease.min(holdfast_types::limits::LEASE_SUSPECT))
+        }) {
             return Some(format!("{id} is given up although its agent is heard"));
         }
         let wanted = state.wanted(&state.envs[&lost.env]).get(&lost.process).copied().unwrap_or(0) as usize;

@@ -4,7 +4,7 @@
 
 use super::one_authority::Entry;
 use crate::{Violation, cluster::Observations};
-use log::cluster::Promotion;
+use holdfast_log::cluster::Promotion;
 
 /// The invariant's name.
 pub const NAME: &str = "promotion_is_atomic";
@@ -35,8 +35,8 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
 #[cfg(test)]
 mod tests {
     use super::*;
-    use log::cluster::Denied;
-    use types::{Epoch, EventId, NodeId, Term};
+    use holdfast_log::cluster::Denied;
+    use holdfast_types::{Epoch, EventId, NodeId, Term};
 
     fn opened(epoch: u64, node: u128, why: &str) -> Entry {
         let node = NodeId::from_u128(node);

@@ -1,11 +1,11 @@
 //! `request_runs_once`: a request id has at most one effect, whatever was resent or restarted.
 
 use crate::{Violation, cluster::Call};
-use domain::codec;
-use log::Record;
-use server::Answer;
+use holdfast_domain::codec;
+use holdfast_log::Record;
+use holdfast_server::Answer;
+use holdfast_types::{EventId, RequestId};
 use std::collections::BTreeMap;
-use types::{EventId, RequestId};
 
 /// The invariant's name.
 pub const NAME: &str = "request_runs_once";

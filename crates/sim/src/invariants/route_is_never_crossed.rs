@@ -2,8 +2,8 @@
 //! means, however old that plan is. This holds for the routes of edges, and for the IPv6 addresses of internal names.
 
 use crate::{Violation, hosts::machine::Machine};
+use holdfast_types::{EnvId, plan::InstanceSpec};
 use std::{collections::BTreeMap, net::IpAddr};
-use types::{EnvId, plan::InstanceSpec};
 
 /// The invariant's name.
 pub const NAME: &str = "route_is_never_crossed";

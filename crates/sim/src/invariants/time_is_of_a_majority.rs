@@ -5,7 +5,7 @@
 //! from it.
 
 use crate::Violation;
-use types::{DurationMs, Timestamp, limits};
+use holdfast_types::{DurationMs, Timestamp, limits};
 
 /// The invariant's name.
 pub const NAME: &str = "time_is_of_a_majority";

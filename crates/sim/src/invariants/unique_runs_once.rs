@@ -4,8 +4,8 @@
 //! plan says, until it gets a new one. Instances that were given up under that confirmation do not count.
 
 use crate::{Violation, hosts::machine::Machine};
+use holdfast_types::InstanceId;
 use std::collections::{BTreeMap, BTreeSet};
-use types::InstanceId;
 
 /// The invariant's name.
 pub const NAME: &str = "unique_runs_once";

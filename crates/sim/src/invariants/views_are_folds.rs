@@ -1,8 +1,8 @@
 //! `views_are_folds`: the state and every view, rebuilt from event 1, are what a member holds.
 
 use crate::Violation;
-use domain::{State, codec, view::Views};
-use log::Record;
+use holdfast_domain::{State, codec, view::Views};
+use holdfast_log::Record;
 
 /// The invariant's name.
 pub const NAME: &str = "views_are_folds";
@@ -25,7 +25,7 @@ pub fn check(read: &[Record], state: &State, views: &Views) -> Result<(), Violat
         let what = format!("the state at {} is not the fold of {}: {differs:?}", state.head, read.len());
         return Err(Violation::new(NAME, what));
     }
-    for name in domain::view::NAMES {
+    for name in holdfast_domain::view::NAMES {
         if fresh.fingerprint(name) != views.fingerprint(name) {
             let what = format!("the view {name} at {:?} is not the fold", views.checkpoint(name));
             return Err(Violation::new(NAME, what));

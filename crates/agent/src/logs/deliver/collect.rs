@@ -8,8 +8,9 @@ use super::{
     },
     Entry,
 };
-use api::LogStream;
-use rt::{Clock, SystemClock};
+use holdfast_api::LogStream;
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{EnvId, InstanceId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,7 +18,6 @@ use std::{
     path::Path,
     sync::Arc,
 };
-use types::{EnvId, InstanceId};
 
 /// The size of a batch.
 const BATCH: usize = 1 << 20;

@@ -22,8 +22,9 @@ pub use receiver::{Receiver, UnknownReceiver};
 
 use super::{lines::Line, store::Store};
 use collect::{Collector, Offsets};
+use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
+use holdfast_types::{InstanceId, limits};
 use receiver::Sender;
-use rt::{Backoff, Clock, SystemClock, jittered};
 use sha2::{Digest as _, Sha256};
 use std::{
     path::{Path, PathBuf},
@@ -33,7 +34,6 @@ use std::{
     },
     time::Duration,
 };
-use types::{InstanceId, limits};
 
 /// A line and its instance.
 #[derive(Clone, Debug)]
@@ -140,7 +140,7 @@ async fn send(
 
 fn file_name(to: &Receiver) -> String {
     let digest = Sha256::digest(to.to_string());
-    format!("{}.json", types::hex::encode(&digest[..8]))
+    format!("{}.json", holdfast_types::hex::encode(&digest[..8]))
 }
 
 /// Deletes the offsets of receivers that are not configured any more.

@@ -1,7 +1,7 @@
 //! OTLP over HTTP, with protobuf.
 
 use super::{Entry, SendError};
-use api::LogStream;
+use holdfast_api::LogStream;
 use opentelemetry_proto::tonic::{
     collector::logs::v1::{ExportLogsServiceRequest, ExportLogsServiceResponse},
     common::v1::{AnyValue, KeyValue, any_value::Value},
@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 /// A client of an OpenTelemetry collector.
 pub(super) struct Otlp {
-    http: egress::Client,
+    http: holdfast_egress::Client,
     url: Url,
     headers: Option<PathBuf>,
 }
@@ -28,15 +28,16 @@ impl Otlp {
         if !url.path().ends_with("/v1/logs") {
             url.set_path(&format!("{}/v1/logs", url.path().trim_end_matches('/')));
         }
-        let policy = egress::Policy::default().naming(&url);
-        let http = egress::Client::new(policy, |builder| builder.connect_timeout(Duration::from_secs(10)));
+        let policy = holdfast_egress::Policy::default().naming(&url);
+        let http =
+            holdfast_egress::Client::new(policy, |builder| builder.connect_timeout(Duration::from_secs(10)));
         Self { http, url, headers }
     }
 
     /// Sends a batch. Returns the number of refused lines. Besides the temporary errors of the protocol, wrong credentials
     /// and paths are temporary too, because an operator can correct them.
     pub(super) async fn send(&self, host: &str, entries: &[Entry]) -> Result<u64, SendError> {
-        let temporary = |error: &dyn std::error::Error| SendError::Temporary(egress::whole(error));
+        let temporary = |error: &dyn std::error::Error| SendError::Temporary(holdfast_egress::whole(error));
         let request = self.http.request(Method::POST, self.url.clone(), None).await;
         let request = request
             .map_err(|error| temporary(&error))?

@@ -5,13 +5,13 @@
 //! A receiver that closes before the batch arrives resets the connection only afterwards, so its end is awaited too.
 
 use super::{Entry, SendError};
-use api::LogStream;
+use holdfast_api::LogStream;
+use holdfast_types::Timestamp;
 use std::time::Duration;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::TcpStream,
 };
-use types::Timestamp;
 
 /// The id of the structured data, with the number for examples of RFC 5612.
 const DATA: &str = "holdfast@32473";

@@ -9,6 +9,7 @@ use crate::{
     instance::supervisor::Counts,
     metrics::{self, Gauges},
 };
+use holdfast_types::Timestamp;
 use opentelemetry_proto::tonic::{collector::logs::v1::ExportLogsServiceRequest, logs::v1::SeverityNumber};
 use prost::Message as _;
 use std::{
@@ -17,7 +18,6 @@ use std::{
     time::Instant,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use types::Timestamp;
 
 const LINES: usize = 30_000;
 

@@ -16,9 +16,9 @@ pub(crate) use supervisor::{RelaySupervisor, Target};
 
 pub use server::run as relay;
 
+use holdfast_types::InstanceId;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddrV4;
-use types::InstanceId;
 
 /// A request of the agent to the relay, sent as one message. With two file descriptors, a listener and a pidfd of the
 /// instance, it starts forwarding. Without them it queries whether this port is forwarded.

@@ -2,6 +2,7 @@
 
 use super::{NO, Request, YES};
 use crate::{process::helper, runtime::monitor::Process};
+use holdfast_types::{InstanceId, limits};
 use parking_lot::Mutex;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, SocketFlags, accept_with, recvmsg, send,
@@ -25,7 +26,6 @@ use tokio::{
     task::AbortHandle,
     time::timeout,
 };
-use types::{InstanceId, limits};
 
 type Key = (InstanceId, u16);
 
@@ -55,7 +55,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
             let _ = send(&agent, answer, SendFlags::NOSIGNAL);
         }
     })?;
-    rt::block_on(&runtime, async {
+    holdfast_rt::block_on(&runtime, async {
         if helper::stop_requested().await? {
             tokio::time::sleep(Duration::from(limits::RELAY_HANDOVER)).await;
         }

@@ -8,6 +8,7 @@ use crate::{
     process::helper::{Helper, is_same_program},
     runtime::monitor::Process,
 };
+use holdfast_types::{InstanceId, limits};
 use parking_lot::Mutex;
 use rustix::net::{
     AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketAddrUnix,
@@ -23,7 +24,6 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
-use types::{InstanceId, limits};
 
 /// The nftables table in the network namespaces of instances.
 const TABLE: &str = "holdfast-relay";

@@ -6,15 +6,15 @@ use super::{
     snapshots, store,
 };
 use crate::volumes::{Record, RecordError, Volume};
-use rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    Timestamp, limits,
+    volume::{Backup, BackupStore, Failure, Origin, TaskResult},
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use types::{
-    Timestamp, limits,
-    volume::{Backup, BackupStore, Failure, Origin, TaskResult},
-};
 
 const GONE: &str = "the repository is gone; mount the store again, or start a new repository with `holdfast volumes backup NAME`";
 
@@ -35,7 +35,7 @@ pub(super) struct Upkeep {
 /// An opened repository.
 #[derive(Clone)]
 pub(super) struct Repository {
-    opened: Arc<restic::Repository>,
+    opened: Arc<holdfast_restic::Repository>,
     store: Arc<BackupStore>,
 }
 
@@ -48,7 +48,7 @@ struct Made {
     repository: Repository,
 }
 
-type Opened = Result<restic::Repository, restic::Error>;
+type Opened = Result<holdfast_restic::Repository, holdfast_restic::Error>;
 
 impl Repository {
     /// Opens the repository at `url`, or else the volume's own, with the secrets of the volume's store.
@@ -70,7 +70,7 @@ impl Repository {
     /// Works with it in the background.
     pub(super) async fn call<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&restic::Repository) -> Result<T, restic::Error> + Send + 'static,
+        work: impl FnOnce(&holdfast_restic::Repository) -> Result<T, holdfast_restic::Error> + Send + 'static,
     ) -> Result<T, Failed> {
         let Self { opened, store } = self.clone();
         background(move || work(&opened).map_err(|error| Failed::of_repository(&error, &store))).await
@@ -170,10 +170,12 @@ async fn back_up(
         volume.record().report.backups.last().filter(|_| task.is_none()).map(|last| last.repository.clone());
     let open = move |url: &str, store: &BackupStore, runtime, cancel| {
         if known.as_deref() != Some(url) {
-            return restic::Repository::open_or_init(url, store, runtime, cancel);
+            return holdfast_restic::Repository::open_or_init(url, store, runtime, cancel);
         }
-        restic::Repository::open(url, store, runtime, cancel).map_err(|error| match error {
-            restic::Error::NoRepository { url } => restic::Error::Store { url, why: GONE.into() },
+        holdfast_restic::Repository::open(url, store, runtime, cancel).map_err(|error| match error {
+            holdfast_restic::Error::NoRepository { url } => {
+                holdfast_restic::Error::Store { url, why: GONE.into() }
+            }
             error => error,
         })
     };
@@ -181,15 +183,15 @@ async fn back_up(
     let repository = Repository::open(volume, None, open, cancel).await?;
     if volume.record().jobs.repository.needs_repair {
         volume.set_activity(Some("repairing the repository".into()));
-        let damaged = repository.call(restic::Repository::repair).await?;
+        let damaged = repository.call(holdfast_restic::Repository::repair).await?;
         tracing::warn!(volume = %volume.id, damaged, "removed damaged files from the repository");
         volume.update(|record| record.jobs.repository.needs_repair = false).await?;
     }
     let taken = snapshots::take_for_backup(volume).await?;
     let (own, plan, at) = (Arc::clone(volume), volume.plan.borrow().clone(), taken.at);
     let copy = repository.call(move |repository| {
-        let source = restic::Source {
-            image: &own.context.pool.snapshot_path(own.id, pool::Snapshot::Backup),
+        let source = holdfast_restic::Source {
+            image: &own.context.pool.snapshot_path(own.id, holdfast_pool::Snapshot::Backup),
             cluster: &own.cluster(),
             volume: own.id,
             label: &plan.label,
@@ -200,12 +202,12 @@ async fn back_up(
     });
     let backup = copy.await;
     let own = Arc::clone(volume);
-    let removed = blocking(move || own.context.pool.delete_snapshot(own.id, pool::Snapshot::Backup));
+    let removed = blocking(move || own.context.pool.delete_snapshot(own.id, holdfast_pool::Snapshot::Backup));
     if let Err(error) = removed.await {
         tracing::warn!(volume = %volume.id, %error, "the snapshot of a backup stays until the next one");
     }
     let backup = backup?;
-    let listed = repository.call(restic::Repository::list).await?;
+    let listed = repository.call(holdfast_restic::Repository::list).await?;
     Ok(Made { backup, listed, warning: taken.after, repository })
 }
 

@@ -20,7 +20,11 @@ pub(crate) use restore::restore;
 pub(crate) use snapshots::snapshot_before_release;
 
 use super::{Record, RecordError, Volume, blocking, error_text};
-use rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    DurationMs, Timestamp, limits,
+    volume::{BackupStore, Failure, Task, TaskResult, VolumePlan},
+};
 use schedule::{Facts, Job, NOW, Schedule};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -36,10 +40,6 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
-use types::{
-    DurationMs, Timestamp, limits,
-    volume::{BackupStore, Failure, Task, TaskResult, VolumePlan},
-};
 
 /// Between two looks at something that does not announce its changes.
 const POLL: Duration = Duration::from_millis(250);
@@ -151,7 +151,7 @@ impl Counter {
 }
 
 impl Failed {
-    fn of_repository(error: &restic::Error, store: &BackupStore) -> Self {
+    fn of_repository(error: &holdfast_restic::Error, store: &BackupStore) -> Self {
         let text = store::redact(&error.to_string(), store);
         if error.is_damage() { Self::Repository(text) } else { Self::Other(text) }
     }
@@ -178,8 +178,8 @@ impl From<&str> for Failed {
     }
 }
 
-impl From<pool::Error> for Failed {
-    fn from(error: pool::Error) -> Self {
+impl From<holdfast_pool::Error> for Failed {
+    fn from(error: holdfast_pool::Error) -> Self {
         Self::Other(error.to_string())
     }
 }

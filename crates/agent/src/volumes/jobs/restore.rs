@@ -2,9 +2,9 @@
 
 use super::{Failed, backup::Repository, progress};
 use crate::volumes::Volume;
+use holdfast_types::{limits, volume::Backup};
 use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
-use types::{limits, volume::Backup};
 
 /// Creates a volume from a backup, at the size of the backup. It exists only once it is whole.
 ///
@@ -26,7 +26,7 @@ pub(crate) async fn restore(
             cancel.run_until_cancelled(volume.context.jobs.restores.acquire()).await.ok_or("cancelled")?;
         volume.set_activity(Some("restoring".into()));
         let repository =
-            Repository::open(volume, Some(repository), restic::Repository::open, &cancel).await?;
+            Repository::open(volume, Some(repository), holdfast_restic::Repository::open, &cancel).await?;
         let (id, cluster) = (id.to_owned(), cluster.map(str::to_owned));
         let backup = repository.call(move |repository| repository.find(&id, cluster.as_deref())).await?;
         fill(volume, &repository, &backup, volume.id.into(), "restoring").await
@@ -41,7 +41,7 @@ pub(super) async fn fill(
     volume: &Arc<Volume>,
     repository: &Repository,
     backup: &Backup,
-    image: pool::Image,
+    image: holdfast_pool::Image,
     activity: &'static str,
 ) -> Result<(), Failed> {
     let (size, name) = (backup.size, short(&backup.id).to_owned());

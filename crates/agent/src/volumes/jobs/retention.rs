@@ -2,12 +2,12 @@
 //!
 //! Lists are in the order in which their entries were made. Times do not decide that, because clocks jump.
 
-use std::collections::BTreeMap;
-use types::{
+use holdfast_types::{
     Timestamp, limits,
     manifest::BackupPolicy,
     volume::{Backup, Snapshot, Task, TaskResult},
 };
+use std::collections::BTreeMap;
 
 /// The backups of a repository, with the order and the proofs that are known of them.
 pub(super) fn reconcile(known: &[Backup], listed: Vec<Backup>) -> Vec<Backup> {
@@ -62,7 +62,7 @@ pub(super) fn trim_results(results: &mut BTreeMap<u64, TaskResult>, planned: &BT
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use types::{ByteSize, DurationMs, volume::Proof};
+    use holdfast_types::{ByteSize, DurationMs, volume::Proof};
 
     pub(crate) fn backup(number: u64) -> Backup {
         Backup {

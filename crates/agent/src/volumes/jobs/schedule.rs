@@ -3,8 +3,8 @@
 //! Only the last attempt is remembered, so any number of missed runs is made up for by one. A time that lies in the
 //! future means that the clock was set back; the job is then due, which records a time of the new clock.
 
+use holdfast_types::{DurationMs, Timestamp, limits, manifest::BackupPolicy, volume::VolumeReport};
 use serde::{Deserialize, Serialize};
-use types::{DurationMs, Timestamp, limits, manifest::BackupPolicy, volume::VolumeReport};
 
 /// The wait for a job that is due.
 pub(super) const NOW: DurationMs = DurationMs::from_ms(0);
@@ -121,7 +121,7 @@ mod tests {
         super::retention::tests::{backup, proof},
         *,
     };
-    use types::volume::Failure;
+    use holdfast_types::volume::Failure;
 
     const HOUR: u64 = 3600;
     const START: u64 = 1_000_000;

@@ -8,15 +8,15 @@ use crate::{
     probe::exec,
     volumes::{Record, Volume},
 };
-use rt::{Backoff, Clock, SystemClock};
+use holdfast_rt::{Backoff, Clock, SystemClock};
+use holdfast_types::{
+    DurationMs, InstanceId, Timestamp, limits,
+    volume::{Snapshot, Task, TaskResult},
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use types::{
-    DurationMs, InstanceId, Timestamp, limits,
-    volume::{Snapshot, Task, TaskResult},
-};
 
 /// What snapshots must remember.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub(super) struct Taken {
     pub(super) at: Timestamp,
     /// Why the `after` command failed. The snapshot is good all the same.
     pub(super) after: Option<Failed>,
-    pool: pool::Taken,
+    pool: holdfast_pool::Taken,
 }
 
 /// Runs snapshot tasks, and deletes expired snapshots.
@@ -79,7 +79,7 @@ pub(crate) async fn snapshot_before_release(volume: &Arc<Volume>, release: u32) 
     let lock = Arc::clone(&volume.jobs.snapshots).lock_owned().await;
     let take = async {
         let number = begin(volume, Purpose::BeforeRelease(release)).await?;
-        Ok((number, freeze(volume, pool::Snapshot::Numbered(number)).await?))
+        Ok((number, freeze(volume, holdfast_pool::Snapshot::Numbered(number)).await?))
     };
     let (number, taken) = take.await.map_err(|error: Failed| error.text())?;
     let volume = Arc::clone(volume);
@@ -97,7 +97,7 @@ pub(crate) async fn snapshot_before_release(volume: &Arc<Volume>, release: u32) 
 /// Takes the temporary snapshot that a backup reads.
 pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<Taken, Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
-    with_commands(volume, pool::Snapshot::Backup).await
+    with_commands(volume, holdfast_pool::Snapshot::Backup).await
 }
 
 /// The instance whose process has the volume, also if this agent has not adopted it yet.
@@ -142,7 +142,7 @@ async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
         return Ok(finish(volume, Some((task, TaskResult::Failed(text))), |_| ()).await?);
     }
     let number = begin(volume, Purpose::Task(task)).await?;
-    let taken = with_commands(volume, pool::Snapshot::Numbered(number)).await;
+    let taken = with_commands(volume, holdfast_pool::Snapshot::Numbered(number)).await;
     let result = match &taken {
         Ok(Taken { after: None, .. }) => TaskResult::Snapshot(number),
         Ok(Taken { after: Some(error), .. }) => {
@@ -166,7 +166,8 @@ async fn delete(volume: &Arc<Volume>, number: u32) -> Result<(), Failed> {
         return Err(format!("snapshot {number} is being restored; delete it afterwards").into());
     }
     let own = Arc::clone(volume);
-    blocking(move || own.context.pool.delete_snapshot(own.id, pool::Snapshot::Numbered(number))).await?;
+    blocking(move || own.context.pool.delete_snapshot(own.id, holdfast_pool::Snapshot::Numbered(number)))
+        .await?;
     Ok(volume
         .update(move |record| record.report.snapshots.retain(|snapshot| snapshot.number != number))
         .await?)
@@ -196,13 +197,13 @@ fn add(record: &mut Record, number: u32, taken: &Taken) {
     record.report.snapshots.push(Snapshot { number, at: taken.at, before_release, size, pause });
 }
 
-async fn freeze(volume: &Arc<Volume>, which: pool::Snapshot) -> Result<Taken, Failed> {
+async fn freeze(volume: &Arc<Volume>, which: holdfast_pool::Snapshot) -> Result<Taken, Failed> {
     let (own, at) = (Arc::clone(volume), SystemClock.now());
     blocking(move || Ok(Taken { at, after: None, pool: own.context.pool.snapshot(own.id, which)? })).await
 }
 
 /// Takes a snapshot between the app's commands. Without a running writer they are not needed.
-async fn with_commands(volume: &Arc<Volume>, which: pool::Snapshot) -> Result<Taken, Failed> {
+async fn with_commands(volume: &Arc<Volume>, which: holdfast_pool::Snapshot) -> Result<Taken, Failed> {
     run_owed(volume).await;
     let Some(writer) = writer(volume) else { return freeze(volume, which).await };
     let policy = volume.plan.borrow().snapshot.clone();
@@ -272,7 +273,7 @@ async fn reconcile(volume: &Arc<Volume>) -> Result<(), Failed> {
         let pool = &own.context.pool;
         // The image of a snapshot was last written before it was taken.
         let written = |number| {
-            let path = pool.snapshot_path(own.id, pool::Snapshot::Numbered(number));
+            let path = pool.snapshot_path(own.id, holdfast_pool::Snapshot::Numbered(number));
             let age = std::fs::metadata(path).and_then(|found| found.modified()).ok()?.elapsed().ok()?;
             Some(SystemClock.now().minus(millis(age)))
         };

@@ -2,10 +2,10 @@
 
 use super::{Failed, blocking};
 use crate::volumes::Volume;
+use holdfast_rt::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
+use holdfast_types::{limits, volume::BackupStore};
 use parking_lot::Mutex;
-use rt::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
 use std::{path::PathBuf, sync::Arc};
-use types::{limits, volume::BackupStore};
 
 /// The key of a node's copies. Locked while one of them is used.
 pub(super) type Key = Mutex<Option<SealingKey>>;

@@ -13,14 +13,14 @@ use crate::{
     runtime::one_off::{OneOff, OneOffError},
     volumes::{Record, RecordError, Volume, Writer},
 };
-use rt::{Clock, SystemClock};
-use std::{path::PathBuf, sync::Arc, time::Instant};
-use tokio_util::sync::CancellationToken;
-use types::{
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
     InstanceId, Timestamp, limits,
     plan::InstanceSpec,
     volume::{Backup, Proof, TaskResult},
 };
+use std::{path::PathBuf, sync::Arc, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 const NO_BACKUP: &str = "the volume has no backup; make one with `holdfast volumes backup NAME`";
 
@@ -48,7 +48,9 @@ pub(super) async fn run(
     let (started, mut findings) = (SystemClock.now(), Findings::default());
     let failed = verify(volume, &mut findings, cancel).await.err();
     let own = Arc::clone(volume);
-    if let Err(error) = background(move || Ok(own.context.pool.delete(pool::Image::Aside(own.id))?)).await {
+    if let Err(error) =
+        background(move || Ok(own.context.pool.delete(holdfast_pool::Image::Aside(own.id))?)).await
+    {
         tracing::warn!(volume = %volume.id, %error, "the copy of a verification stays until the next one");
     }
     if cancel.is_cancelled() {
@@ -109,8 +111,8 @@ async fn verify(
     findings: &mut Findings,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
-    let repository = Repository::open(volume, None, restic::Repository::open, cancel).await?;
-    let listed = repository.call(restic::Repository::list).await?;
+    let repository = Repository::open(volume, None, holdfast_restic::Repository::open, cancel).await?;
+    let listed = repository.call(holdfast_restic::Repository::list).await?;
     let newest = volume.update(|record| {
         let expected = record.report.backups.last().cloned();
         backup::reconcile(record, listed);
@@ -126,7 +128,7 @@ async fn verify(
         error
     })?;
     findings.backup = Some(backup.id.clone());
-    let (aside, began) = (pool::Image::Aside(volume.id), Instant::now());
+    let (aside, began) = (holdfast_pool::Image::Aside(volume.id), Instant::now());
     let filled = fill(volume, &repository, &backup, aside, "verifying").await;
     if let Err(Failed::Repository(_)) = filled {
         // Backups share most of their data.
@@ -143,7 +145,7 @@ async fn verify(
 
     let name = short(&backup.id);
     let unusable = |error| match error {
-        pool::Error::Damaged(_) => Failed::Content(format!("backup {name} is bad: {error}")),
+        holdfast_pool::Error::Damaged(_) => Failed::Content(format!("backup {name} is bad: {error}")),
         error => error.into(),
     };
     volume.set_activity(Some("verifying, checking the file system".into()));

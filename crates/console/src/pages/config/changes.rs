@@ -14,11 +14,11 @@ use crate::{
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
 };
-use api::{ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow, display::Side, routes};
 use axum::{extract::Path, response::Response};
+use holdfast_api::{ChangeStage, ChangeStepRow, ChangeView, PutBody, ThreeWayRow, display::Side, routes};
+use holdfast_types::{Stages, Timestamp};
 use maud::{Markup, html};
 use serde_json::json;
-use types::{Stages, Timestamp};
 
 const RESETS: &str = "The change becomes a draft again and needs new approvals.";
 
@@ -341,7 +341,7 @@ mod tests {
         let who = json!({ "id": "tok_1", "name": "<ann>" });
         let long = format!("{}the last one", "a line\n".repeat(4000));
         let view = json!({
-            "change": { "id": types::ChangeId::from_u128(1), "namespace": "shop/prod", "title": "<i>", "author": who,
+            "change": { "id": holdfast_types::ChangeId::from_u128(1), "namespace": "shop/prod", "title": "<i>", "author": who,
                 "stage": "in_review", "revision": 2, "hash": "00ff", "keys": 2, "approvals": 0, "needed": 1,
                 "drafted": 1000, "changed": 2000, "event": 9 },
             "edits": [

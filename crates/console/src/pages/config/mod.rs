@@ -7,9 +7,9 @@ pub(crate) mod rules;
 pub(crate) mod values;
 
 use crate::components::{self, table};
-use api::{ByWhom, ChangeRow, routes::fill};
+use holdfast_api::{ByWhom, ChangeRow, routes::fill};
+use holdfast_types::{NamespacePath, Timestamp};
 use maud::{Markup, html};
-use types::{NamespacePath, Timestamp};
 
 /// The page of a namespace.
 fn namespace_url(path: &NamespacePath) -> String {

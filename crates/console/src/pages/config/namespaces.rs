@@ -9,14 +9,14 @@ use crate::{
     page_context::{ApiResult, PageContext, PageUrl, query},
     pages::next_page,
 };
-use api::{
+use axum::{extract::Path, response::Response};
+use holdfast_api::{
     ChangeRow, NamespaceRow, Page, PublicationRow, ReviewersBody, RolloutAnswer, ValueRow, display::Side,
     routes, shell::quoted,
 };
-use axum::{extract::Path, response::Response};
+use holdfast_types::Timestamp;
 use maud::{Markup, html};
 use serde_json::json;
-use types::Timestamp;
 
 /// The query parameter with the cursor of older releases.
 const OLDER: &str = "older";
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_namespace_has_its_review_rule_and_is_escaped() {
-        let row = json!({ "id": types::NamespaceId::from_u128(1), "path": "shop/prod", "description": "<b>",
+        let row = json!({ "id": holdfast_types::NamespaceId::from_u128(1), "path": "shop/prod", "description": "<b>",
             "settings": {}, "effective": { "direct": false, "approvals": 2 }, "release": 7, "values": 3, "bytes": 9,
             "open_changes": 1, "changed": 5 });
         let text = namespaces_table(&[serde_json::from_value(row).expect("a row")]).into_string();

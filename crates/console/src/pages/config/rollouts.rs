@@ -9,12 +9,12 @@ use crate::{
     page_context::{ApiResult, PageContext},
     pages::next_page,
 };
-use api::{ClientRow, Page, RolloutAnswer, RolloutRow, StageRow, routes};
 use axum::{extract::Path, response::Response};
+use holdfast_api::{ClientRow, Page, RolloutAnswer, RolloutRow, StageRow, routes};
+use holdfast_types::{NamespacePath, Stages, Timestamp};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use std::cmp::Ordering;
-use types::{NamespacePath, Stages, Timestamp};
 
 const WHY: Field = Field::new("why", "Reason", Kind::Text);
 

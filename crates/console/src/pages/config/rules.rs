@@ -12,11 +12,11 @@ use crate::{
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };
-use api::{NamespaceRow, NamespaceSettings, RolloutAnswer, SchemaAnswer, exact_json, routes};
 use axum::{extract::Path, response::Response};
+use holdfast_api::{NamespaceRow, NamespaceSettings, RolloutAnswer, SchemaAnswer, exact_json, routes};
+use holdfast_types::{ByteSize, NamespacePath, limits};
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
-use types::{ByteSize, NamespacePath, limits};
 
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("set-rules", "Change the rules", &routes::NAMESPACE_SET)
@@ -321,7 +321,7 @@ mod tests {
         let row = |path: &str, inherits: Option<&str>, settings: Value| -> NamespaceRow {
             let effective = json!({ "direct": false, "approvals": 2, "four_eyes": false, "entries": 5, "bytes": "1Mi",
                 "reviewers": { "people": ["ann"] }, "writers": { "roles": ["operator"], "people": ["bob"] } });
-            let row = json!({ "id": types::NamespaceId::from_u128(1), "path": path, "inherits": inherits,
+            let row = json!({ "id": holdfast_types::NamespaceId::from_u128(1), "path": path, "inherits": inherits,
                 "description": "", "settings": settings, "effective": effective, "release": 1, "values": 3, "bytes": 9,
                 "open_changes": 0, "changed": 5 });
             serde_json::from_value(row).expect("a namespace")

@@ -9,15 +9,15 @@ use crate::{
     page_context::{ApiResult, PageContext, query},
     pages::next_page,
 };
-use api::{
+use axum::{extract::Path, response::Response};
+use holdfast_api::{
     Code, ComparedRow, LayerRow, LayerSays, NamespaceRow, Page, Problem, ValueRow, VersionRow,
     display::{self, Side},
     exact_json, routes, shell,
 };
-use axum::{extract::Path, response::Response};
+use holdfast_types::{ConfigKey, NamespacePath, Timestamp, ValueKind};
 use maud::{Markup, html};
 use serde_json::{Value, json};
-use types::{ConfigKey, NamespacePath, Timestamp, ValueKind};
 
 /// Bytes of a value that a page shows, and that a form takes.
 const SHOWN: usize = 16 << 10;
@@ -300,7 +300,7 @@ async fn collect(page: &PageContext, path: &str, key: &str) -> ApiResult<Found> 
     }
     let key = key
         .parse()
-        .map_err(|error: types::ParseError| Problem::new(Code::InvalidRequest, error.to_string()))?;
+        .map_err(|error: holdfast_types::ParseError| Problem::new(Code::InvalidRequest, error.to_string()))?;
     let value = found(page.get(&routes::VALUE, &place, "").await)?;
     Ok(Found { key, about, value, layers, versions, now: page.now })
 }
@@ -382,7 +382,7 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
     let [from, to, cursor] = ["from", "to", "cursor"].map(|name| page.url.param(name));
     let path: NamespacePath = path
         .parse()
-        .map_err(|error: types::ParseError| Problem::new(Code::InvalidRequest, error.to_string()))?;
+        .map_err(|error: holdfast_types::ParseError| Problem::new(Code::InvalidRequest, error.to_string()))?;
     let rows = query(&[("from", &from), ("to", &to), ("cursor", &cursor)]);
     let rows = page.get(&routes::COMPARE, &[path.as_str()], &rows).await?;
     let to = to.parse::<u32>().ok();
@@ -472,7 +472,7 @@ mod tests {
                 "event": 5, "at": 1000, "by": { "id": "tok_1", "name": "<ann>" } });
             serde_json::from_value(row).expect("a version")
         };
-        let about = json!({ "id": types::NamespaceId::from_u128(1), "path": "shop/prod", "description": "",
+        let about = json!({ "id": holdfast_types::NamespaceId::from_u128(1), "path": "shop/prod", "description": "",
             "settings": {}, "effective": {}, "release": 2, "values": 1, "bytes": 9, "open_changes": 0, "changed": 5 });
         let layers = json!([{ "namespace": "shop/prod", "says": "nothing" },
             { "namespace": "shop", "says": "holds", "value": row("a\n<b>\nd\n", 2) }]);

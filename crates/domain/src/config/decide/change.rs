@@ -19,8 +19,8 @@ use crate::{
     rejection::Rejection,
     state::{Change, Namespace, Policy, State},
 };
+use holdfast_types::{ChangeId, ConfigKey, NamespaceId, Stages, Timestamp, limits};
 use std::sync::Arc;
-use types::{ChangeId, ConfigKey, NamespaceId, Stages, Timestamp, limits};
 
 /// Begins a change.
 pub(super) fn draft(

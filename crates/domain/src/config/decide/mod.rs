@@ -20,8 +20,8 @@ use crate::{
     rejection::Rejection,
     state::{Change, Entry, Namespace, State},
 };
+use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, ValueKind, limits};
 use std::sync::Arc;
-use types::{ChangeId, ConfigKey, EventId, NamespaceId, ValueKind, limits};
 
 /// Decides a command about configuration.
 pub(crate) fn decide(
@@ -96,7 +96,7 @@ pub fn author_of(state: &State, actor: Actor) -> Who {
     }
 }
 
-fn actor_person(state: &State, actor: Actor) -> Option<types::PersonId> {
+fn actor_person(state: &State, actor: Actor) -> Option<holdfast_types::PersonId> {
     asker(state, actor)?;
     match actor {
         Actor::Person(id) => Some(id),

@@ -10,8 +10,8 @@ use crate::{
     rejection::Rejection,
     state::{Person, State, WRITERS},
 };
+use holdfast_types::{NamespaceId, NamespacePath, OrgId, limits};
 use std::sync::Arc;
-use types::{NamespaceId, NamespacePath, OrgId, limits};
 
 /// Makes a namespace.
 pub(super) fn create(

@@ -11,8 +11,8 @@ use crate::{
     rejection::Rejection,
     state::{Entry, Held, Namespace, State},
 };
+use holdfast_types::{ChangeId, ConfigKey, NamespaceId, Stages, limits};
 use std::{collections::BTreeSet, sync::Arc};
-use types::{ChangeId, ConfigKey, NamespaceId, Stages, limits};
 
 /// Writes values atomically, where no review is required.
 pub(super) fn write(

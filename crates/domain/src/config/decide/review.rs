@@ -8,7 +8,7 @@ use crate::{
     rejection::Rejection,
     state::{Change, Person, Policy, State, WRITERS},
 };
-use types::{NamespaceId, PersonId, Timestamp, limits};
+use holdfast_types::{NamespaceId, PersonId, Timestamp, limits};
 
 /// How many approvals a change needs. Where four eyes are asked for that is one at least; and one more than
 /// otherwise, if a token without a user wrote part of it: its holder may be one of the approvers.

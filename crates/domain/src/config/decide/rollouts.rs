@@ -13,8 +13,8 @@ use crate::{
     rejection::Rejection,
     state::{Change, Namespace, Rollout, State},
 };
+use holdfast_types::{NamespaceId, Stages, Timestamp, limits};
 use std::sync::Arc;
-use types::{NamespaceId, Stages, Timestamp, limits};
 
 /// The event that precedes a staged release.
 pub(super) fn rollout_event(

@@ -8,8 +8,8 @@ use crate::{
     rejection::Rejection,
     state::{Config, Entry, Held, State},
 };
+use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath, limits};
 use std::sync::Arc;
-use types::{ConfigKey, EventId, NamespaceId, NamespacePath, limits};
 
 /// The approximate steps for checking whether a descendant inherits a value.
 const LOOKED: u64 = 100;

@@ -13,11 +13,11 @@
 //! - exactly the approved content is published, except by a recorded break-glass.
 
 use crate::config::{Based, Stage, Who};
+use holdfast_types::{ConfigKey, EventId, NamespaceId, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{collections::BTreeSet, sync::Arc};
-use types::{ConfigKey, EventId, NamespaceId, Timestamp};
 
 use Stage::{Approved, Draft, InReview, Published, Rejected, Withdrawn};
 

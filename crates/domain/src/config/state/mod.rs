@@ -17,12 +17,12 @@ pub use rollouts::{Rollout, bucket, reached_in};
 
 use super::{Based, ConfigEvent, Put, Reviewers, Rules, Schema, Settings, Stage, Value, Who};
 use crate::event::{Envelope, Role};
+use holdfast_types::{
+    ChangeId, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp, ValueKind, limits,
+};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
-use types::{
-    ChangeId, ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, Stages, Timestamp, ValueKind, limits,
-};
 
 /// Roles that may write configuration by default. Users with another role never may.
 pub const WRITERS: [Role; 4] = [Role::Owner, Role::Admin, Role::Operator, Role::Developer];

@@ -2,8 +2,8 @@
 
 use super::{Config, Entry, Held, Namespace, Rollout};
 use crate::config::Value;
+use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath, ValueKind};
 use std::{ops::Bound, sync::Arc};
-use types::{ConfigKey, EventId, NamespaceId, NamespacePath, ValueKind};
 
 /// Who reads. During a rollout this decides which release is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

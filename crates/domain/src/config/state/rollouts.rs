@@ -11,11 +11,11 @@ use crate::{
     config::{ConfigEvent, Who},
     event::Envelope,
 };
+use holdfast_types::{ConfigKey, EventId, NamespaceId, RolloutStage, Stages, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
-use types::{ConfigKey, EventId, NamespaceId, RolloutStage, Stages, Timestamp};
 
 /// The newest release of a namespace, while it is being rolled out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

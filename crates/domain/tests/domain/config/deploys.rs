@@ -7,7 +7,7 @@ use holdfast_domain::{
     config::{ConfigCommand, Settings},
     node_plans,
 };
-use types::{ByteSize, NamespacePath, manifest::Manifest, plan::NodeRole};
+use holdfast_types::{ByteSize, NamespacePath, manifest::Manifest, plan::NodeRole};
 
 fn named(paths: &[&str]) -> Manifest {
     let mut manifest = manifest("shop", "1", &[("web", 1, 64)], None);

@@ -17,8 +17,8 @@ use holdfast_domain::{
     },
     state::{Change, Reader},
 };
+use holdfast_types::{ChangeId, ConfigKey, NamespaceId, PersonId, ValueKind};
 use std::sync::Arc;
-use types::{ChangeId, ConfigKey, NamespaceId, PersonId, ValueKind};
 
 pub fn key(text: &str) -> ConfigKey {
     text.parse().expect("a key")
@@ -38,7 +38,7 @@ pub fn confirmed(reason: &str) -> Confirmed {
         kind: Confirmation::Person,
         acknowledged: Vec::new(),
         reason: reason.into(),
-        at: types::Timestamp::from_ms(1),
+        at: holdfast_types::Timestamp::from_ms(1),
     }
 }
 

@@ -12,12 +12,12 @@ use holdfast_domain::{
     plan,
     view::Views,
 };
+use holdfast_types::{ChangeId, ConfigKey, DurationMs, NamespaceId, PersonId, ValueKind};
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use types::{ChangeId, ConfigKey, DurationMs, NamespaceId, PersonId, ValueKind};
 
 #[derive(Clone, Copy, Debug)]
 enum Act {

@@ -10,7 +10,7 @@ use holdfast_domain::{
     },
     state::Holder,
 };
-use types::{ChangeId, DurationMs, NamespaceId, PersonId, Timestamp, TokenId};
+use holdfast_types::{ChangeId, DurationMs, NamespaceId, PersonId, Timestamp, TokenId};
 
 fn kinds(events: &[Event]) -> Vec<&'static str> {
     events.iter().map(Event::kind).collect()

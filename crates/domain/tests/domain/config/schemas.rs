@@ -6,8 +6,8 @@ use holdfast_domain::{
     config::{ChangeStep, ConfigCommand, Edit, Inherits, NamespaceChange, Put, Schema, Settings},
     plan::publishing,
 };
+use holdfast_types::{DurationMs, NamespaceId, RequestId, ValueKind, limits};
 use std::sync::Arc;
-use types::{DurationMs, NamespaceId, RequestId, ValueKind, limits};
 
 const PORT: &str = r#"{"properties": {"port": {"type": "integer"}}}"#;
 

@@ -9,14 +9,14 @@ use holdfast_domain::{
     state::{Reader, bucket},
     view::Views,
 };
+use holdfast_types::{
+    ByteSize, ClientId, DurationMs, EventId, InstanceId, NamespaceId, NodeId, PersonId, Stages, ValueKind,
+    plan::{Change, NodeRole, Reason},
+};
 use proptest::prelude::*;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-};
-use types::{
-    ByteSize, ClientId, DurationMs, EventId, InstanceId, NamespaceId, NodeId, PersonId, Stages, ValueKind,
-    plan::{Change, NodeRole, Reason},
 };
 
 fn stages(text: &str) -> Stages {

@@ -10,8 +10,8 @@ use holdfast_domain::{
     secrets::Sealed,
     view::Became,
 };
+use holdfast_types::{EventId, ValueKind, limits};
 use std::sync::Arc;
-use types::{EventId, ValueKind, limits};
 
 #[test]
 fn every_write_is_a_version_of_its_key_and_a_release_of_its_namespace() {
@@ -408,16 +408,22 @@ fn a_schema_that_breaks_what_is_there_says_what_and_is_set_only_when_that_is_con
 #[test]
 fn limits_are_answers_and_room_can_always_be_made() {
     let mut desk = Desk::new();
-    let settings =
-        Settings { entries: Some(2), bytes: Some(types::ByteSize::from_bytes(8)), ..Settings::default() };
+    let settings = Settings {
+        entries: Some(2),
+        bytes: Some(holdfast_types::ByteSize::from_bytes(8)),
+        ..Settings::default()
+    };
     let shop = desk.namespace("shop", settings);
     desk.write(shop, &[set("a", "1234"), set("b", "1234")]).expect("written");
     let many = desk.write(shop, &[set("c", "")]);
     assert!(matches!(many, Err(Rejection::TooMany { limit: 2, .. })), "{many:?}");
     let long = desk.write(shop, &[set("a", "12345")]);
     assert!(matches!(long, Err(Rejection::TooMany { limit: 8, .. })), "{long:?}");
-    let less =
-        Settings { entries: Some(1), bytes: Some(types::ByteSize::from_bytes(1)), ..Settings::default() };
+    let less = Settings {
+        entries: Some(1),
+        bytes: Some(holdfast_types::ByteSize::from_bytes(1)),
+        ..Settings::default()
+    };
     desk.set_namespace(shop, less);
     desk.write(shop, &[set("a", "123")]).expect("less than it was");
     let edits: Vec<Edit> = (0..=limits::CONFIG_EDITS).map(|nth| set(&format!("k{nth}"), "")).collect();
@@ -440,7 +446,7 @@ fn a_namespace_that_asks_for_reviews_takes_no_direct_writes_and_its_children_nei
     let stranger = Settings {
         reviewers: Some(holdfast_domain::config::Reviewers {
             roles: [].into(),
-            people: [types::PersonId::from_u128(1)].into(),
+            people: [holdfast_types::PersonId::from_u128(1)].into(),
         }),
         ..Settings::default()
     };

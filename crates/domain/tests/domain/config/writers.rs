@@ -8,7 +8,7 @@ use holdfast_domain::{
     },
     state::Holder,
 };
-use types::{NamespaceId, PersonId};
+use holdfast_types::{NamespaceId, PersonId};
 
 fn people(people: &[PersonId]) -> Reviewers {
     Reviewers { roles: [].into(), people: people.iter().copied().collect() }

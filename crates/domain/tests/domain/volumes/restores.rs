@@ -5,7 +5,7 @@ use holdfast_domain::{
     state::InstanceState,
     volumes::{Loss, Restoration, Restore, Source},
 };
-use types::{plan::Desired, volume::Origin};
+use holdfast_types::{plan::Desired, volume::Origin};
 
 impl Scene {
     fn asked(&self, from: Source, to: Option<NodeId>) -> Restore {
@@ -106,7 +106,7 @@ fn a_backup_that_is_not_proven_is_restored_only_by_its_id() {
 #[test]
 fn a_clock_that_is_ahead_does_not_hide_lost_writes() {
     let mut scene = Scene::new();
-    let ahead = scene.world.now.plus(types::DurationMs::from_secs(3600));
+    let ahead = scene.world.now.plus(holdfast_types::DurationMs::from_secs(3600));
     scene.report(scene.data, |report| report.backups = vec![backup(1, ahead)]);
     scene.power(scene.home, false);
     let shown = scene.explain(&scene.asked(Source::Backup("ab01".into()), Some(scene.other)));

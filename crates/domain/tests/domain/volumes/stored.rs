@@ -10,7 +10,7 @@ use holdfast_domain::{
     state::Predecessors,
     volumes::{Restored, VolumeChange as Change, VolumeEvent},
 };
-use types::{
+use holdfast_types::{
     ByteSize, DurationMs, EnvId, InstanceId, NodeId, OrgId, Timestamp, VolumeId,
     volume::{Condition, Failure, Handover, Origin, Task, TaskResult},
 };

@@ -1,7 +1,7 @@
 //! Certificates on the edge's disk, and ACME challenges.
 
 use super::*;
-use types::plan::Challenge;
+use holdfast_types::plan::Challenge;
 
 /// The certificate of a handshake, in DER.
 async fn shown(edge: &Running, name: &str, protocol: Option<&'static str>) -> Option<Vec<u8>> {

@@ -1,12 +1,12 @@
 //! Apps and clients that fail or are slow, and edges that stop.
 
 use super::*;
+use holdfast_types::{ByteSize, DurationMs};
 use std::{
     sync::atomic::{AtomicU32, Ordering::SeqCst},
     time::Duration,
 };
 use tokio::sync::Semaphore;
-use types::{ByteSize, DurationMs};
 
 const SHORT: DurationMs = DurationMs::from_ms(200);
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";

@@ -2,6 +2,7 @@
 //! second one, where nftables drops their packets.
 
 use super::*;
+use holdfast_types::manifest::HttpVersion;
 use std::{
     fs::File,
     io::Write as _,
@@ -10,7 +11,6 @@ use std::{
     process::{Command, Stdio},
     time::Duration,
 };
-use types::manifest::HttpVersion;
 
 /// The namespaces of the edge and of the hosts `fd00:1::/64` and `fd00:2::/64`.
 struct Network {

@@ -9,6 +9,10 @@ mod streams;
 use crate::stage::*;
 use bytes::Bytes;
 use holdfast_edge::Config;
+use holdfast_types::{
+    Digest, hex,
+    plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, RouteMatch},
+};
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{
     HeaderMap, Request, Response,
@@ -24,10 +28,6 @@ use std::{convert::Infallible, io, sync::Arc};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-};
-use types::{
-    Digest, hex,
-    plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, RouteMatch},
 };
 
 type Body = BoxBody<Bytes, io::Error>;

@@ -1,7 +1,7 @@
 //! Which app gets a request, and what it sees of it.
 
 use super::*;
-use types::{DurationMs, manifest::HttpVersion};
+use holdfast_types::{DurationMs, manifest::HttpVersion};
 
 #[tokio::test]
 async fn each_request_on_one_connection_reaches_the_app_of_its_host_and_path() {
@@ -38,7 +38,7 @@ async fn each_request_on_one_connection_reaches_the_app_of_its_host_and_path() {
         }
     }
     assert_eq!(site.edge.metric("holdfast_edge_http_unrouted_total{status=\"421\"}"), 6);
-    let labels = format!("route=\"{}\",host=\"a.shop.test/api\"", types::RouteId::from_u128(2));
+    let labels = format!("route=\"{}\",host=\"a.shop.test/api\"", holdfast_types::RouteId::from_u128(2));
     assert_eq!(site.edge.metric(&format!("holdfast_edge_http_requests_total{{{labels},class=\"2xx\"}}")), 4);
     assert_eq!(site.edge.metric(&format!("holdfast_edge_http_response_seconds_count{{{labels}}}")), 4);
 }

@@ -1,10 +1,10 @@
 //! Bodies and WebSockets pass without buffering.
 
 use super::*;
+use holdfast_types::{DurationMs, manifest::HttpVersion};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tokio::sync::mpsc;
-use types::{DurationMs, manifest::HttpVersion};
 
 /// A body that is sent piece by piece.
 pub fn channel() -> (mpsc::Sender<Frame<Bytes>>, Body) {

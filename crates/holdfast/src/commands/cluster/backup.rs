@@ -11,15 +11,16 @@ use crate::{
     output::{self, Form},
     roles::process,
 };
-use api::Code;
-use backup::{
+use clap::Args;
+use holdfast_api::Code;
+use holdfast_backup::{
     BackupError, Directory, Id, Key, NewIdentity, ObjectError, RepairError, RestoreError, Restored, Reuse,
     Store, To, VerifyError,
 };
-use clap::Args;
-use domain::{codec, view};
-use log::Record;
-use rt::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
+use holdfast_domain::{codec, view};
+use holdfast_log::Record;
+use holdfast_rt::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
+use holdfast_types::{Epoch, EventId, Index, NodeId, Timestamp, limits};
 use serde::Serialize;
 use serde_json::json;
 use std::{
@@ -30,7 +31,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{Epoch, EventId, Index, NodeId, Timestamp, limits};
 
 /// The command that separates the backups of several clusters.
 const REPAIR: &str = "holdfast cluster repair-backups --to PLACE --key-file KEY";
@@ -150,7 +150,7 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
     let uncommitted = wait_until_committed(&dir).await?;
     let source = Arc::new(Directory::new(Arc::new(RealDisk), &dir));
     let reuse = if args.whole { Reuse::Nothing } else { Reuse::Objects };
-    let done = ::backup::backup(store, key, source, &SystemClock, reuse).await;
+    let done = holdfast_backup::backup(store, key, source, &SystemClock, reuse).await;
     let done = done.map_err(|error| match &error {
         BackupError::Object(error) => object_failure(error),
         error => failed(error, "holdfast log verify --data-dir DIR"),
@@ -172,7 +172,7 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
         ));
     }
     let Some(keep) = args.keep else { return Ok(()) };
-    let pruned = ::backup::prune(store, key, &SystemClock, keep, limits::BACKUP_GRACE).await;
+    let pruned = holdfast_backup::prune(store, key, &SystemClock, keep, limits::BACKUP_GRACE).await;
     let pruned = pruned.map_err(|error| {
         let text = format!("the backup {} is complete, but not all old ones were deleted", done.id);
         Failure::local(format!("{text}: {}", process::whole(&error)))
@@ -187,7 +187,7 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
 async fn wait_until_committed(dir: &Path) -> Result<Option<Index>, Failure> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let position = || {
-        let found = log::wal::position(&disk, dir);
+        let found = holdfast_log::wal::position(&disk, dir);
         found.map_err(|error| failed(&error, "holdfast log verify --data-dir DIR"))
     };
     let tail = position()?.tail.index;
@@ -204,7 +204,7 @@ async fn wait_until_committed(dir: &Path) -> Result<Option<Index>, Failure> {
 /// Lists the backups by their names. Their clusters are known only with the key. But a destination is marked before the
 /// first backup and not again, so a mark after the last backup is from another cluster.
 async fn list(store: &Store, form: Form) -> Result<(), Failure> {
-    let listed = ::backup::list(store).await.map_err(|error| object_failure(&error))?;
+    let listed = holdfast_backup::list(store).await.map_err(|error| object_failure(&error))?;
     print_list(form, listed.iter().map(|row| (row.id, None)));
     let last = listed.iter().map(|row| row.written).max();
     if let (Ok(owner), Some(last)) = (store.owner().await, last)
@@ -221,9 +221,9 @@ async fn list(store: &Store, form: Form) -> Result<(), Failure> {
 
 /// Lists the backups with the cluster of each, which the key proves.
 async fn list_with_owners(store: &Store, key: &Key, form: Form) -> Result<(), Failure> {
-    let all = ::backup::survey(store, key).await.map_err(|error| object_failure(&error))?;
+    let all = holdfast_backup::survey(store, key).await.map_err(|error| object_failure(&error))?;
     print_list(form, all.iter().map(|row| (row.id, Some(row.of.to_string()))));
-    let is_shared = match ::backup::parting(store, key, None).await {
+    let is_shared = match holdfast_backup::parting(store, key, None).await {
         Ok(parting) => !parting.is_done(),
         // Other errors mean another key.
         Err(error) => matches!(error, RepairError::Several { .. }),
@@ -265,7 +265,7 @@ fn print_list(form: Form, all: impl Iterator<Item = (Id, Option<String>)>) {
 }
 
 async fn verify(store: &Store, key: &Key, id: Option<Id>, form: Form) -> Result<(), Failure> {
-    let verified = ::backup::verify(store, key, id).await.map_err(|error| verify_failure(&error))?;
+    let verified = holdfast_backup::verify(store, key, id).await.map_err(|error| verify_failure(&error))?;
     let json = json!({
         "id": verified.id.to_string(), "event": verified.head.event, "reach": verified.reach.event,
         "chain": hex(&verified.head), "objects": verified.read.objects, "bytes": verified.read.bytes,
@@ -297,7 +297,8 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
     let time_of = |record: &Record| {
         codec::decode(record.id, record.epoch, &record.bytes).ok().map(|envelope| envelope.at)
     };
-    let restored = ::backup::restore(&store, &key, args.backup, disk, &log, to, &identity, time_of).await;
+    let restored =
+        holdfast_backup::restore(&store, &key, args.backup, disk, &log, to, &identity, time_of).await;
     let restored = restored.map_err(|error| {
         // The directory was empty, and has an incomplete log now.
         let _best_effort = fs::remove_dir_all(&log);
@@ -345,7 +346,8 @@ pub async fn drill(args: DrillArgs, form: Form) -> Result<(), Failure> {
     let scratch = args.scratch.unwrap_or_else(std::env::temp_dir);
     let mut fold = Fold::default();
     let each = |record: &Record| fold.add(record.id, record.epoch, &record.bytes);
-    let drilled = ::backup::drill(&store, &key, Arc::new(RealDisk), &scratch, &SystemClock, each).await;
+    let drilled =
+        holdfast_backup::drill(&store, &key, Arc::new(RealDisk), &scratch, &SystemClock, each).await;
     let drilled = drilled.map_err(|error| restore_failure(&error))?;
     fold.check()?;
     let json = json!({

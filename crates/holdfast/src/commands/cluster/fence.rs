@@ -9,17 +9,17 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{Explained, Proof};
 use clap::Args;
-use log::wal::{self, Position};
-use rt::{Clock as _, Disk, RealDisk, SystemClock};
+use holdfast_api::{Explained, Proof};
+use holdfast_log::wal::{self, Position};
+use holdfast_rt::{Clock as _, Disk, RealDisk, SystemClock};
+use holdfast_server::{Ended, Journal, LogPosition, Note};
+use holdfast_types::Epoch;
 use serde_json::json;
-use server::{Ended, Journal, LogPosition, Note};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::Epoch;
 
 #[derive(Clone, Debug, Args)]
 pub struct FenceArgs {

@@ -18,9 +18,9 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{Client, MemberJoinRequest, Outcome, Receipt, ResultBody, WriteResult, routes};
 use clap::{Args, Subcommand};
-use types::{DurationMs, EventId};
+use holdfast_api::{Client, MemberJoinRequest, Outcome, Receipt, ResultBody, WriteResult, routes};
+use holdfast_types::{DurationMs, EventId};
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterVerb {

@@ -8,11 +8,11 @@ use crate::{
     failure::Failure,
     output::Form,
 };
-use api::{Code, Explained};
-use log::{Head, wal::OpenError};
+use holdfast_api::{Code, Explained};
+use holdfast_log::{Head, wal::OpenError};
+use holdfast_server::JournalError;
+use holdfast_types::limits;
 use serde_json::{Value as Json, json};
-use server::JournalError;
-use types::limits;
 
 /// Explains an action and has it confirmed, by a token or by a person; false if it was only explained. `command` is the
 /// command line without its confirmation.

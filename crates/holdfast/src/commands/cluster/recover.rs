@@ -21,23 +21,23 @@ use crate::{
     output::{self, Form},
     roles::process,
 };
-use api::{Code, Explained, Override};
 use clap::Args;
-use domain::{Actor, Confirmation, Confirmed};
-use log::{
+use holdfast_api::{Code, Explained, Override};
+use holdfast_domain::{Actor, Confirmation, Confirmed};
+use holdfast_log::{
     Head,
     wal::{self, Position},
 };
-use rt::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
+use holdfast_rt::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
+use holdfast_server::{Ended, Journal, LogPosition, Note, cluster::Settings, peer::Authority};
+use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use server::{Ended, Journal, LogPosition, Note, cluster::Settings, peer::Authority};
 use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::NodeId;
 
 /// A directory in the data directory; exists from the confirmation until the recovery is complete.
 const STAGE: &str = "recovering";
@@ -203,7 +203,7 @@ fn stage(data_dir: &Path, plan: &Plan) -> Result<(), String> {
     let identity = authority.issue(plan.node, now).map_err(|error| process::whole(&error))?;
     identity.save(&dir).map_err(|error| process::whole(&error))?;
     let text = serde_json::to_vec(plan).expect("a plan is plain data");
-    rt::replace_file(&RealDisk, &dir.join(PLAN), &text).map_err(|error| error.to_string())?;
+    holdfast_rt::replace_file(&RealDisk, &dir.join(PLAN), &text).map_err(|error| error.to_string())?;
     RealDisk.sync_dir(data_dir).map_err(|error| error.to_string())
 }
 
@@ -215,7 +215,7 @@ fn execute(
     settings: &Settings,
 ) -> Result<Position, String> {
     let (dir, why) = (data_dir.join("log"), serde_json::to_vec(&plan.why).expect("plain data"));
-    let found = log::cluster::recover(disk, &dir, &plan.cluster, plan.node, settings.member(), &why);
+    let found = holdfast_log::cluster::recover(disk, &dir, &plan.cluster, plan.node, settings.member(), &why);
     let found = found.map_err(|error| process::whole(&error))?;
     let (stage, peer, old) =
         (data_dir.join(STAGE), data_dir.join(PEER), old_peer_dir(data_dir, plan.old_node));

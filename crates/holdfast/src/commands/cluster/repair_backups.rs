@@ -11,9 +11,9 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{Code, Explained, Proof};
-use backup::{Id, Parting, RepairError, Whose};
 use clap::Args;
+use holdfast_api::{Code, Explained, Proof};
+use holdfast_backup::{Id, Parting, RepairError, Whose};
 use serde_json::json;
 
 #[derive(Clone, Debug, Args)]
@@ -33,7 +33,7 @@ pub struct RepairBackupsArgs {
 /// Shows the backups of each cluster, asks, and separates them.
 pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
     let (store, key) = (existing(&args.to)?, args.key.read().await?);
-    let found = ::backup::parting(&store, &key, args.owner.as_deref()).await;
+    let found = holdfast_backup::parting(&store, &key, args.owner.as_deref()).await;
     let found = found.map_err(|error| repair_failure(&error))?;
     let (to, owner) = (&args.to, &found.owner);
     if found.is_done() {
@@ -54,7 +54,8 @@ pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
     if !confirm(form, &explained(to, &found), &args.confirm, &command)? {
         return Ok(());
     }
-    let copied = ::backup::repair(&store, &key, &found).await.map_err(|error| repair_failure(&error))?;
+    let copied =
+        holdfast_backup::repair(&store, &key, &found).await.map_err(|error| repair_failure(&error))?;
     let paths: Vec<String> = found.others.iter().map(|share| place(to, &share.to)).collect();
     let json = json!({ "cluster": owner, "others": paths, "copied_bytes": copied.bytes });
     form.result(&json, || format!("{to} has only backups of cluster {owner} again"));

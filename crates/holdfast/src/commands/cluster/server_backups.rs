@@ -6,8 +6,8 @@ use crate::{
     failure::Failure,
     output::{self, Progress},
 };
-use api::{BackupAsked, BackupFailure, BackupStatus, Code, routes};
-use types::{DurationMs, limits};
+use holdfast_api::{BackupAsked, BackupFailure, BackupStatus, Code, routes};
+use holdfast_types::{DurationMs, limits};
 
 /// The default time to wait for a requested backup.
 const WAIT: DurationMs = DurationMs::from_secs(600);
@@ -15,7 +15,7 @@ const WAIT: DurationMs = DurationMs::from_secs(600);
 /// Backups in `holdfast cluster status`.
 pub fn lines(status: &BackupStatus) -> String {
     let ago = |ms: u64| format!("{} ago", output::span(DurationMs::from_ms(ms)));
-    let row = |row: &api::BackupRow| format!("up to event {}, {}", row.event, ago(row.age_ms));
+    let row = |row: &holdfast_api::BackupRow| format!("up to event {}, {}", row.event, ago(row.age_ms));
     let or_none = |text: Option<String>| text.unwrap_or_else(|| "none yet".to_owned());
     let place = status.place.as_ref().map_or(String::new(), |place| format!(", in {place}"));
     let archive = status.archive.as_ref().map(|archive| match archive.behind_events {
@@ -109,8 +109,8 @@ fn timed_out() -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::{ArchiveRow, BackupRow};
-    use types::{EventId, Timestamp};
+    use holdfast_api::{ArchiveRow, BackupRow};
+    use holdfast_types::{EventId, Timestamp};
 
     #[test]
     fn what_is_known_of_backups_stands_in_a_few_lines() {

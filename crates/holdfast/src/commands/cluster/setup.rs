@@ -6,15 +6,15 @@ use crate::{
     output::{self, Form},
     roles::{host_name, options::MasterKeyArgs, owner_token, process, server_start_failure},
 };
-use api::{Code, Failover, Fingerprint, ServerAddress};
 use clap::Args;
+use holdfast_api::{Code, Failover, Fingerprint, ServerAddress};
+use holdfast_server::cluster::{self, Invitation, JoinError, Joined, Settings};
+use holdfast_types::{Name, NodeId};
 use serde::Serialize;
-use server::cluster::{self, Invitation, JoinError, Joined, Settings};
 use std::{
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
-use types::{Name, NodeId};
 
 /// The addresses of a server.
 #[derive(Clone, Debug, Args)]
@@ -97,7 +97,7 @@ pub async fn init(args: InitArgs, form: Form) -> Result<(), Failure> {
     settings.election_ms = args.election_ms.unwrap_or(settings.election_ms);
     settings.check().map_err(|why| Failure::usage(why, "holdfast cluster init --help"))?;
     let org = DEFAULT_ORG.parse().expect("a valid name");
-    let made = server::init(&data_dir, org, &settings, args.master_key.source()).await;
+    let made = holdfast_server::init(&data_dir, org, &settings, args.master_key.source()).await;
     let made = made.map_err(|error| server_start_failure(&error, &data_dir))?;
     if let Some(secret) = &made.owner {
         owner_token::hand_over(DEFAULT_SERVER, secret.reveal(), &data_dir);

@@ -6,8 +6,8 @@ use crate::{
     failure::Failure,
     output::{self, or_dash},
 };
-use api::{ApartRow, ClusterStatus, Failover, MemberRow, routes};
-use types::{DurationMs, plan::NodeRole};
+use holdfast_api::{ApartRow, ClusterStatus, Failover, MemberRow, routes};
+use holdfast_types::{DurationMs, plan::NodeRole};
 
 /// Prints the status of the cluster.
 pub async fn run(context: &Context) -> Result<(), Failure> {
@@ -19,7 +19,7 @@ pub async fn run(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-fn name_of(status: &ClusterStatus, node: types::NodeId) -> String {
+fn name_of(status: &ClusterStatus, node: holdfast_types::NodeId) -> String {
     let found = status.members.iter().find(|row| row.node == node);
     found.map_or_else(|| node.to_string(), |row| row.name.to_string())
 }
@@ -63,7 +63,7 @@ fn apart(row: &ApartRow) -> Vec<String> {
         NodeRole::Agent => "agent",
         NodeRole::Edge => "edge",
     };
-    let count = |ids: &[types::InstanceId]| match row.role {
+    let count = |ids: &[holdfast_types::InstanceId]| match row.role {
         NodeRole::Agent => ids.len().to_string(),
         NodeRole::Edge => "-".to_owned(),
     };
@@ -141,8 +141,8 @@ fn notes(status: &ClusterStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::PeerRefused;
-    use types::{ByteSize, Epoch, EventId, Generation, NodeId, Term, Timestamp, history::Held};
+    use holdfast_api::PeerRefused;
+    use holdfast_types::{ByteSize, Epoch, EventId, Generation, NodeId, Term, Timestamp, history::Held};
 
     fn row(id: u128, name: &str) -> MemberRow {
         MemberRow {
@@ -215,7 +215,7 @@ mod tests {
                 holds: held("c0", 9, 150),
                 here: held("c1", 3, 42),
                 why: "another log".into(),
-                stops: vec![types::InstanceId::from_u128(1)],
+                stops: vec![holdfast_types::InstanceId::from_u128(1)],
                 starts: Vec::new(),
                 keeps: Vec::new(),
             }],

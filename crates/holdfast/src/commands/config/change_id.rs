@@ -1,8 +1,8 @@
 //! Finds a change by its id, by the last characters of it, or as the only possible one.
 
 use crate::{context::Context, failure::Failure, output};
-use api::{ChangeRow, ChangeStage, ChangeView, ChangesQuery, Code, routes};
-use types::ChangeId;
+use holdfast_api::{ChangeRow, ChangeStage, ChangeView, ChangesQuery, Code, routes};
+use holdfast_types::ChangeId;
 
 /// The purpose, which limits the possible changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +94,8 @@ pub fn may_end_an_id(word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::ByWhom;
-    use types::{EventId, Timestamp};
+    use holdfast_api::ByWhom;
+    use holdfast_types::{EventId, Timestamp};
 
     fn row(last: u128, stage: ChangeStage) -> ChangeRow {
         ChangeRow {

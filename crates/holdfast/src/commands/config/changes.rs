@@ -20,14 +20,14 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{
+use clap::{Args, Subcommand};
+use holdfast_api::{
     ApproveRequest, ChangeEdit, ChangeRow, ChangeView, ChangesQuery, Code, CommentRequest, DraftRequest,
     EditBody, Outcome, RejectRequest, ScheduleRequest, StagedPublishRequest, WithdrawRequest, display,
     operation::Write, routes,
 };
-use clap::{Args, Subcommand};
+use holdfast_types::{ChangeId, ConfigKey, EventId, NamespacePath, Stages, limits};
 use serde::Serialize;
-use types::{ChangeId, ConfigKey, EventId, NamespacePath, Stages, limits};
 
 #[derive(Debug, Args)]
 pub struct DraftArgs {

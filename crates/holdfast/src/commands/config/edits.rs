@@ -9,14 +9,14 @@ use crate::{
     failure::Failure,
     files, output,
 };
-use api::{
+use clap::Args;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_api::{
     Code, ConditionBody, EditBody, Problem, PutBody, ValueBody, ValueQuery, operation::PathParams, routes,
 };
-use clap::Args;
-use formats::without_line_end;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_formats::without_line_end;
+use holdfast_types::{ConfigKey, Name, NamespacePath, ValueKind, limits};
 use std::{collections::BTreeMap, io, path::Path};
-use types::{ConfigKey, Name, NamespacePath, ValueKind, limits};
 
 /// Changes to keys.
 #[derive(Clone, Debug, Default, Args)]
@@ -200,7 +200,8 @@ fn given(args: &EditsArgs) -> Result<Vec<(ConfigKey, Vec<u8>)>, Failure> {
 }
 
 fn key_of(text: &str) -> Result<ConfigKey, Failure> {
-    text.parse().map_err(|error: types::ParseError| Failure::usage(error.to_string(), "a key is as db/pool"))
+    text.parse()
+        .map_err(|error: holdfast_types::ParseError| Failure::usage(error.to_string(), "a key is as db/pool"))
 }
 
 /// Reads a value from a file, or from standard input.

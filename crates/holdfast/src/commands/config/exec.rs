@@ -20,7 +20,8 @@ use crate::{
     context::Context, failure::Failure, files::replace::replace, output, roles::process::stop_with_parent,
 };
 use clap::{Args, ValueEnum as _};
-use client::{Document, form};
+use holdfast_client::{Document, form};
+use holdfast_types::{DurationMs, limits};
 use rustix::process::{
     Pid, Resource, Signal, WaitOptions, getrlimit, kill_process, kill_process_group, test_kill_process_group,
     waitpgid,
@@ -35,7 +36,6 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep, sleep_until},
 };
-use types::{DurationMs, limits};
 
 #[derive(Debug, Args)]
 pub struct ExecArgs {
@@ -368,7 +368,7 @@ fn signals() -> Result<mpsc::Receiver<Signal>, Failure> {
             listener.map_err(|error| Failure::local(format!("cannot receive signals: {error}")))?;
         let is_duplicate = on_terminal && matches!(kind, Signal::INT | Signal::QUIT);
         let send = send.clone();
-        rt::spawn(async move {
+        holdfast_rt::spawn(async move {
             while listener.recv().await.is_some() {
                 if !is_duplicate && send.send(kind).await.is_err() {
                     return;

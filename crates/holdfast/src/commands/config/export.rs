@@ -3,11 +3,11 @@
 use super::files::{self, Format, Values, write_folder};
 use crate::files::replace;
 use crate::{context::Context, failure::Failure, output};
-use api::{ValueBody, ValueRow, ValuesQuery, display::Side};
 use clap::Args;
+use holdfast_api::{ValueBody, ValueRow, ValuesQuery, display::Side};
+use holdfast_types::{NamespacePath, ValueKind};
 use serde_json::json;
 use std::path::{Path, PathBuf};
-use types::{NamespacePath, ValueKind};
 
 #[derive(Debug, Args)]
 pub struct ExportArgs {

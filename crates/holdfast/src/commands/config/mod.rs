@@ -31,9 +31,9 @@ use crate::{
     context::Context,
     failure::Failure,
 };
-use api::ConfigRollbackRequest;
 use clap::Subcommand;
-use types::{ClientId, ConfigKey, NamespacePath, Stages};
+use holdfast_api::ConfigRollbackRequest;
+use holdfast_types::{ClientId, ConfigKey, NamespacePath, Stages};
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigVerb {

@@ -6,12 +6,12 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::{
+use clap::{Args, Subcommand};
+use holdfast_api::{
     Code, NamespaceChange, NamespaceRequest, NamespaceRow, NamespaceSettings, ReviewersBody, SettingName,
     TokenRole, routes,
 };
-use clap::{Args, Subcommand};
-use types::{ByteSize, Name, NamespacePath};
+use holdfast_types::{ByteSize, Name, NamespacePath};
 
 #[derive(Debug, Subcommand)]
 pub enum NamespacesVerb {

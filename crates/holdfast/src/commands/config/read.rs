@@ -10,15 +10,15 @@ use crate::{
     failure::Failure,
     output::{self, or_dash},
 };
-use api::{
+use clap::Args;
+use holdfast_api::{
     Code, CompareQuery, ComparedRow, ExplainQuery, PublicationRow, SearchQuery, ValueQuery, ValueRow,
     ValuesQuery,
     display::{self, Side},
     routes,
 };
-use clap::Args;
+use holdfast_types::{ClientId, ConfigKey, EventId, NamespacePath, ValueKind};
 use std::io::IsTerminal as _;
-use types::{ClientId, ConfigKey, EventId, NamespacePath, ValueKind};
 
 #[derive(Debug, Args)]
 pub struct GetArgs {

@@ -15,7 +15,8 @@ use crate::{
     output,
 };
 use clap::{Args, ValueEnum};
-use client::Document;
+use holdfast_client::Document;
+use holdfast_types::{DurationMs, limits};
 use rustix::{
     fs::{Access, access},
     process::{Pid, Signal, kill_process},
@@ -27,7 +28,6 @@ use std::{
     path::{Path, PathBuf},
     process::Stdio,
 };
-use types::{DurationMs, limits};
 
 #[derive(Debug, Args)]
 pub struct RenderArgs {

@@ -6,11 +6,11 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::{
+use clap::Subcommand;
+use holdfast_api::{
     ClientRow, Code, RolloutAct, RolloutAnswer, RolloutRequest, RolloutRow, StageRow, StagesRequest, routes,
 };
-use clap::Subcommand;
-use types::{DurationMs, NamespacePath, Stages};
+use holdfast_types::{DurationMs, NamespacePath, Stages};
 
 #[derive(Debug, Subcommand)]
 pub enum RolloutVerb {

@@ -7,11 +7,11 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::{Code, Problem, exact_json, routes};
 use clap::Args;
+use holdfast_api::{Code, Problem, exact_json, routes};
+use holdfast_types::NamespacePath;
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
-use types::NamespacePath;
 
 #[derive(Debug, Args)]
 pub struct SchemaArgs {

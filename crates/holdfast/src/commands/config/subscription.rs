@@ -1,9 +1,12 @@
 //! What `watch`, `render` and `exec` share: a client that keeps working without servers, and reports it.
 
 use crate::{context::Context, failure::Failure, output, roles::process};
-use api::{ClientError, Code, Problem};
 use clap::Args;
-use client::{Client, Config, Document, Freshness, Known, Platform, Remote, Settings, Source, Trouble};
+use holdfast_api::{ClientError, Code, Problem};
+use holdfast_client::{
+    Client, Config, Document, Freshness, Known, Platform, Remote, Settings, Source, Trouble,
+};
+use holdfast_types::{ClientId, DurationMs, NamespacePath, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -12,7 +15,6 @@ use std::{
 };
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use types::{ClientId, DurationMs, NamespacePath, limits};
 
 /// The options of a client of configuration.
 #[derive(Clone, Debug, Args)]
@@ -53,7 +55,7 @@ pub struct Subscription {
     /// The number of servers.
     servers: usize,
     _stop_on_drop: DropGuard,
-    task: rt::JoinHandle<()>,
+    task: holdfast_rt::JoinHandle<()>,
     stop: CancellationToken,
 }
 
@@ -128,8 +130,8 @@ impl Subscription {
             }
         });
         let stop = CancellationToken::new();
-        let task = rt::spawn(client.run(stop.clone()));
-        drop(rt::spawn(report_refusals(config.clone(), args.namespace.clone())));
+        let task = holdfast_rt::spawn(client.run(stop.clone()));
+        drop(holdfast_rt::spawn(report_refusals(config.clone(), args.namespace.clone())));
         Ok(Self { config, servers: names.len(), _stop_on_drop: stop.clone().drop_guard(), task, stop })
     }
 
@@ -183,7 +185,7 @@ impl Subscription {
             },
         };
         known.ok_or_else(|| Failure::local("the configuration client has stopped"))?;
-        Ok(self.config.settle(spread, &rt::OsRandom).await.document)
+        Ok(self.config.settle(spread, &holdfast_rt::OsRandom).await.document)
     }
 
     /// Reports the result of an update to the user and to the servers, unless it is the same as before.

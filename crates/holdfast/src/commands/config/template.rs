@@ -2,17 +2,17 @@
 
 use crate::{failure::Failure, files::directory};
 use clap::Args;
-use client::{
+use holdfast_client::{
     Document,
     form::{self, Format, Keys},
 };
+use holdfast_types::{ValueKind, limits};
 use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig, value::Serde};
 use serde_json::json;
 use std::{
     io,
     path::{Path, PathBuf},
 };
-use types::{ValueKind, limits};
 
 /// What a file is generated from.
 #[derive(Clone, Debug, Args)]
@@ -72,7 +72,7 @@ impl Text {
     /// Whether two texts have the same values: earlier releases used other quotes.
     pub fn is_equivalent(&self, old: &str, new: &str) -> bool {
         let Self::Form(format, _) = self else { return false };
-        let values = |text| formats::read(*format, text).ok().map(|read| read.fields);
+        let values = |text| holdfast_formats::read(*format, text).ok().map(|read| read.fields);
         values(old).is_some_and(|old| Some(old) == values(new))
     }
 
@@ -121,14 +121,14 @@ fn describe(name: &str, error: &minijinja::Error) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use api::ValueRow;
+    use holdfast_api::ValueRow;
     use serde_json::json;
     use std::{fs, sync::Arc};
 
     pub fn document(values: &[(&str, serde_json::Value)]) -> Document {
         let row = |(key, value): &(&str, serde_json::Value)| {
             let row: ValueRow = serde_json::from_value(json!({
-                "key": key, "kind": formats::kind(value), "value": value, "from": "shop", "version": 1, "release": 1, "event": 1,
+                "key": key, "kind": holdfast_formats::kind(value), "value": value, "from": "shop", "version": 1, "release": 1, "event": 1,
             }))
             .expect("a row");
             (row.key.clone(), Arc::new(row))

@@ -1,10 +1,10 @@
 //! Converts values from the command line and files for the API.
 
-use api::ValueBody;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use domain::config::{Unfit, canonical};
+use holdfast_api::ValueBody;
+use holdfast_domain::config::{Unfit, canonical};
+use holdfast_types::ValueKind;
 use serde_json::Value as Json;
-use types::ValueKind;
 
 /// A value of a type. Invalid values are refused here, before anything is sent.
 ///
@@ -29,7 +29,7 @@ pub fn detect_kind(bytes: &[u8]) -> ValueKind {
     let Ok(text) = std::str::from_utf8(bytes) else { return ValueKind::Binary };
     match serde_json::from_str::<Json>(text) {
         Ok(Json::Bool(_)) if text.trim() == text => ValueKind::Boolean,
-        Ok(Json::Number(_)) if formats::number(text).is_some() => ValueKind::Number,
+        Ok(Json::Number(_)) if holdfast_formats::number(text).is_some() => ValueKind::Number,
         Ok(Json::Object(_) | Json::Array(_)) if canonical(ValueKind::Json, bytes).is_ok() => ValueKind::Json,
         _ if text.contains('\0') => ValueKind::Binary,
         _ if text.contains(char::is_control) => ValueKind::Text,
@@ -40,7 +40,7 @@ pub fn detect_kind(bytes: &[u8]) -> ValueKind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::display::Side;
+    use holdfast_api::display::Side;
 
     #[test]
     fn what_detect_kind_something_is_written_back_as_it_was() {

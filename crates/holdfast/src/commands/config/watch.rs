@@ -6,11 +6,11 @@ use crate::{
     failure::Failure,
     output::{self, Form},
 };
-use api::ValueRow;
-use client::{Change, Document, KeyChange, Source};
+use holdfast_api::ValueRow;
+use holdfast_client::{Change, Document, KeyChange, Source};
+use holdfast_types::ValueKind;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-use types::ValueKind;
 
 /// Prints changes until it is stopped.
 pub async fn run(context: &Context, args: FollowArgs) -> Result<(), Failure> {
@@ -72,7 +72,7 @@ mod tests {
             from: "shop".parse().expect("a namespace"),
             version: 1,
             release: 1,
-            event: types::EventId::ZERO,
+            event: holdfast_types::EventId::ZERO,
             shadows: None,
         };
         let change = KeyChange { key: row.key.clone(), before: None, after: Some(Arc::new(row)) };

@@ -12,12 +12,12 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::{
+use clap::Args;
+use holdfast_api::{
     Code, ComparedRow, ConditionBody, ConfigRollbackRequest, EditBody, PutBody, StagedWriteRequest,
     WriteRequest, routes,
 };
-use clap::Args;
-use types::{ConfigKey, NamespacePath, Stages};
+use holdfast_types::{ConfigKey, NamespacePath, Stages};
 
 #[derive(Debug, Args)]
 pub struct SetArgs {

@@ -3,10 +3,10 @@
 
 use super::Finding;
 use crate::{commands::dns::record_type, context::Context};
-use api::{Code, DnsEdge, DnsName, DnsStatus, TestConnection, routes};
 use futures_util::future::join_all;
+use holdfast_api::{Code, DnsEdge, DnsName, DnsStatus, TestConnection, routes};
+use holdfast_types::limits;
 use std::net::{IpAddr, SocketAddr};
-use types::limits;
 
 const RECORDS: &str = "holdfast dns (prints the records to set)";
 const LISTEN_ON_BOTH: &str =
@@ -37,7 +37,7 @@ async fn check_from_here(status: &mut DnsStatus, resolver: Option<SocketAddr>) {
     for names in status.names.chunks_mut(limits::DNS_CHECKS) {
         let look_up = async |name: &mut DnsName| {
             if let Some(host) = name.sample() {
-                name.resolved = server::acme::resolve(&host, resolver).await;
+                name.resolved = holdfast_server::acme::resolve(&host, resolver).await;
             }
         };
         join_all(names.iter_mut().map(look_up)).await;

@@ -1,14 +1,14 @@
 //! Checks of this machine: programs, control groups, ports, disk space.
 
 use super::Finding;
-use agent::{Outward, PreflightError};
+use holdfast_agent::{Outward, PreflightError};
+use holdfast_types::limits;
 use std::{
     io::{Read as _, Write as _},
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
     time::Duration,
 };
-use types::limits;
 
 /// The timeout for a local port.
 const PORT_ANSWER: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ pub(super) fn check(data_dir: &Path) -> Vec<Finding> {
 }
 
 fn programs(data_dir: &Path) -> Finding {
-    match agent::preflight(data_dir) {
+    match holdfast_agent::preflight(data_dir) {
         Ok(()) => Finding::ok("programs", "all programs that an agent needs are installed"),
         Err(error) => {
             let next = match &error {
@@ -53,7 +53,7 @@ fn firewall(data_dir: &Path) -> Finding {
     if !rustix::process::geteuid().is_root() {
         return Finding::skipped("firewall", "only root can read the rules: sudo holdfast doctor");
     }
-    match agents(data_dir).iter().find_map(|dir| agent::is_firewalled(dir)) {
+    match agents(data_dir).iter().find_map(|dir| holdfast_agent::is_firewalled(dir)) {
         None => Finding::skipped("firewall", "no instance is connected here"),
         Some(true) => {
             Finding::ok("firewall", "instances are isolated from other environments and from the network")
@@ -69,9 +69,9 @@ fn firewall(data_dir: &Path) -> Finding {
 /// Whether instances have the same connectivity as this machine.
 fn network(data_dir: &Path) -> Vec<Finding> {
     let agents = agents(data_dir);
-    let overlap = agents.iter().find_map(|dir| agent::address_overlap(dir));
+    let overlap = agents.iter().find_map(|dir| holdfast_agent::address_overlap(dir));
     let overlap = overlap.map(|what| Finding::attention("network", what, "holdfast nodes list"));
-    let way = agents.iter().find_map(|dir| agent::outward(dir)).map(|way| match way {
+    let way = agents.iter().find_map(|dir| holdfast_agent::outward(dir)).map(|way| match way {
         Outward::Open => Finding::ok("network", "instances have outside connectivity"),
         Outward::Blocked { at, next } => Finding::attention(
             "network",

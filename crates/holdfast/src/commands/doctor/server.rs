@@ -5,13 +5,13 @@ use crate::{
     context::Context,
     output::{ago, span},
 };
-use api::{
+use holdfast_api::{
     BackupStatus, CertificateRow, CertificateState, ClientError, ClusterStatus, Code, NodeRow, RouteRow,
     ViewRow, Whoami, routes,
 };
-use rt::Clock as _;
+use holdfast_rt::Clock as _;
+use holdfast_types::{DurationMs, Timestamp, limits};
 use std::{collections::BTreeSet, net::SocketAddr};
-use types::{DurationMs, Timestamp, limits};
 
 /// The maximum clock difference: leases are measured in seconds.
 const CLOCK_OFF: DurationMs = DurationMs::from_secs(2);
@@ -25,7 +25,7 @@ const STATUS: &str = "holdfast cluster status";
 
 pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Vec<Finding> {
     let (client, server) = (&context.client, context.client.server());
-    let began = rt::SystemClock.now();
+    let began = holdfast_rt::SystemClock.now();
     let version = match client.read(routes::VERSION, &[]).await {
         Ok(version) => version,
         Err(error) => {
@@ -33,7 +33,7 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
             return vec![Finding::attention("server", format!("{server}: {error}"), next)];
         }
     };
-    let ended = rt::SystemClock.now();
+    let ended = holdfast_rt::SystemClock.now();
     let mut findings = vec![Finding::ok("server", format!("{server} answers, Holdfast {}", version.version))];
     findings.extend(version.at.map(|at| clock(at, began, ended)));
     let ready = client.read(routes::HEALTH_READY, &[]).await;
@@ -274,9 +274,9 @@ mod tests {
             let who = Whoami {
                 principal: "ann".into(),
                 member: Some("ann".parse().expect("a name")),
-                role: api::TokenRole::Viewer,
+                role: holdfast_api::TokenRole::Viewer,
                 org: None,
-                token: Some(types::TokenId::from_parts(Timestamp::from_ms(made), 1)),
+                token: Some(holdfast_types::TokenId::from_parts(Timestamp::from_ms(made), 1)),
                 expires: Some(Timestamp::from_ms(made + life)),
                 cluster: String::new(),
             };
@@ -294,9 +294,9 @@ mod tests {
 
     #[test]
     fn backups_that_fail_or_are_old_want_attention() {
-        let made = |age_ms| api::BackupRow {
+        let made = |age_ms| holdfast_api::BackupRow {
             id: "b".into(),
-            event: types::EventId::new(7),
+            event: holdfast_types::EventId::new(7),
             at: Timestamp::ZERO,
             age_ms,
         };
@@ -304,7 +304,7 @@ mod tests {
         assert_eq!(backups(Some(&status)).verdict, Verdict::Ok);
         let old = BackupStatus { last: Some(made(BACKUP_OLD.as_ms() + 1)), ..BackupStatus::default() };
         assert_eq!(backups(Some(&old)).verdict, Verdict::Attention);
-        let failure = api::BackupFailure {
+        let failure = holdfast_api::BackupFailure {
             step: "archive".into(),
             why: "no space".into(),
             at: Timestamp::ZERO,

@@ -2,12 +2,12 @@
 
 use super::Target;
 use crate::{context::Context, failure::Failure};
-use agent::archive::{self, Owners};
-use api::{
+use clap::Args;
+use holdfast_agent::archive::{self, Owners};
+use holdfast_api::{
     ClientError, Code, Outcome, Problem,
     copy::{self, CopyQuery},
 };
-use clap::Args;
 use serde_json::json;
 use std::{
     fs::{self, File},

@@ -16,14 +16,14 @@ use crate::{
     failure::Failure,
     output::{self, Progress},
 };
-use api::{
+use clap::{Args, Subcommand};
+use holdfast_api::{
     Code, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow, VolumeState, VolumesQuery,
     operation::Act, routes,
 };
-use clap::{Args, Subcommand};
+use holdfast_types::{ByteSize, EventId, Name, limits, volume::Task};
 use std::fmt::Display;
 use tokio::time::Instant;
-use types::{ByteSize, EventId, Name, limits, volume::Task};
 
 #[derive(Debug, Subcommand)]
 pub enum VolumesVerb {
@@ -244,5 +244,8 @@ impl<'a> Target<'a> {
 
 /// The failure of what an executed request has started.
 fn executed(code: Code, what: String, next: String) -> Failure {
-    api::Problem::new(code, what).with_outcome(api::Outcome::Executed).with_hint(next).into()
+    holdfast_api::Problem::new(code, what)
+        .with_outcome(holdfast_api::Outcome::Executed)
+        .with_hint(next)
+        .into()
 }

@@ -6,10 +6,10 @@ use crate::{
     context::Context,
     failure::Failure,
 };
-use api::{VolumeRestoreRequest, routes};
 use clap::Args;
+use holdfast_api::{VolumeRestoreRequest, routes};
+use holdfast_types::ByteSize;
 use serde_json::json;
-use types::ByteSize;
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {

@@ -1,8 +1,8 @@
 //! `volumes show`, for people.
 
 use crate::output;
-use api::VolumeRow;
-use types::Timestamp;
+use holdfast_api::VolumeRow;
+use holdfast_types::Timestamp;
 
 /// Prints its facts, its problems, its snapshots and its backups.
 pub(super) fn print(volume: &VolumeRow, now: Timestamp) {

@@ -9,15 +9,15 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::{BackupStoreRequest, SecretText, routes};
 use clap::{Args, Subcommand};
-use formats::without_line_end;
+use holdfast_api::{BackupStoreRequest, SecretText, routes};
+use holdfast_formats::without_line_end;
+use holdfast_types::limits;
 use serde_json::json;
 use std::{
     io::Read as _,
     path::{Path, PathBuf},
 };
-use types::limits;
 
 #[derive(Debug, Subcommand)]
 pub enum StoreVerb {
@@ -53,8 +53,11 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
     };
     let SetArgs { url, password_file, replace, why } = args;
     let set = |name: &&str| Some(((*name).to_owned(), SecretText::new(std::env::var(name).ok()?)));
-    let credentials =
-        api::BACKUP_STORE_VARIABLES.iter().filter(|_| url.starts_with("s3://")).filter_map(set).collect();
+    let credentials = holdfast_api::BACKUP_STORE_VARIABLES
+        .iter()
+        .filter(|_| url.starts_with("s3://"))
+        .filter_map(set)
+        .collect();
     let password = password_file.as_deref().map(password_in).transpose()?;
     let request = BackupStoreRequest { url: Some(url.clone()), password, credentials };
     if replace {

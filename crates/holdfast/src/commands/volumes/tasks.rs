@@ -2,9 +2,9 @@
 
 use super::{Target, executed};
 use crate::{commands::follow, failure::Failure};
-use api::{Code, VolumeRow, VolumeTaskRequest, rounded_duration, rounded_size, routes};
+use holdfast_api::{Code, VolumeRow, VolumeTaskRequest, rounded_duration, rounded_size, routes};
+use holdfast_types::volume::{Task, TaskResult};
 use serde_json::json;
-use types::volume::{Task, TaskResult};
 
 /// Asks for a task, and waits for its result unless `--no-wait` was given.
 pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> {

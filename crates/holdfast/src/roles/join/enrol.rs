@@ -15,16 +15,16 @@ use crate::{
         process::whole,
     },
 };
-use api::{Client, ClientError, Code, EnrolRequest, routes};
-use rt::Clock as _;
-use serde::{Deserialize, Serialize};
-use server::Secret;
-use std::path::Path;
-use tokio::time::Instant;
-use types::{
+use holdfast_api::{Client, ClientError, Code, EnrolRequest, routes};
+use holdfast_rt::Clock as _;
+use holdfast_server::Secret;
+use holdfast_types::{
     ByteSize, Labels, Name, ZONE_LABEL, limits,
     plan::{Capacity, NodeRole},
 };
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use tokio::time::Instant;
 
 /// The file with an enrolment that has begun.
 const PENDING_FILE: &str = "joining.toml";
@@ -45,7 +45,7 @@ pub(super) async fn run(join: &Join<'_>) -> Result<Identity, Failure> {
         (Some((token, named)), before) => {
             let (secret, servers) = pinned_servers(token, named);
             let before = before.filter(|before| before.servers == servers);
-            let credential = Secret::make(&rt::OsRandom).reveal().to_owned();
+            let credential = Secret::make(&holdfast_rt::OsRandom).reveal().to_owned();
             (secret, before.unwrap_or(Pending { servers, credential }))
         }
         (None, Some(before)) => (String::new(), before),
@@ -100,7 +100,7 @@ fn capacity(join: &Join<'_>) -> Result<Capacity, Failure> {
     if !join.machine.roles.contains(&NodeRole::Agent) {
         return Ok(Capacity::default());
     }
-    let found = agent::capacity();
+    let found = holdfast_agent::capacity();
     let reserved = join.args.reserve_memory.unwrap_or_default();
     if reserved.bytes() > 0 && reserved >= found.memory {
         let what =
@@ -119,11 +119,11 @@ async fn check_server(servers: &[String], within: std::time::Duration) -> Result
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
     let deadline = Instant::now() + within;
     for (nth, client) in clients.iter().cycle().enumerate() {
-        let began = rt::SystemClock.now();
+        let began = holdfast_rt::SystemClock.now();
         match client.read(routes::VERSION, &[]).await {
             Ok(version) => {
                 let Some(at) = version.at else { return Ok(()) };
-                let (behind, ahead) = (at.since(rt::SystemClock.now()), began.since(at));
+                let (behind, ahead) = (at.since(holdfast_rt::SystemClock.now()), began.since(at));
                 let (by, how) = if behind > ahead { (behind, "behind") } else { (ahead, "ahead of") };
                 if by <= limits::CLOCK_OFF {
                     return Ok(());

@@ -25,10 +25,10 @@ use crate::{
     failure::Failure,
     files, output,
 };
-use api::Code;
 use clap::{ArgMatches, Args};
+use holdfast_api::Code;
+use holdfast_types::{ByteSize, LabelValue, Name, limits, plan::NodeRole};
 use std::{ffi::OsString, net::SocketAddr, os::unix::process::CommandExt as _, path::Path, process::Command};
-use types::{ByteSize, LabelValue, Name, limits, plan::NodeRole};
 
 /// The variable that can hold the token.
 const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
@@ -53,7 +53,7 @@ pub struct JoinArgs {
     #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = role)]
     pub roles: Vec<NodeRole>,
     /// A label for placement, as in disk=ssd; can be repeated
-    #[arg(long = "label", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = types::parse_label)]
+    #[arg(long = "label", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = holdfast_types::parse_label)]
     pub labels: Vec<(Name, LabelValue)>,
     /// The zone of this machine: instances are spread over zones
     #[arg(long, value_name = "ZONE")]
@@ -115,7 +115,7 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     let join = Join { token: token(global)?, args, global, machine, known };
     match join.args.foreground {
         true => join.machine.supervise("join", async |children| join.in_foreground(children).await),
-        false => rt::block_on(&process::single_thread()?, service::join(&join)),
+        false => holdfast_rt::block_on(&process::single_thread()?, service::join(&join)),
     }
 }
 

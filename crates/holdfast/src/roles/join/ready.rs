@@ -5,10 +5,10 @@ use crate::{
     failure::Failure,
     roles::{identity::Identity, machine::role_name},
 };
-use api::{Client, Code, Link, NodeRow, routes};
+use holdfast_api::{Client, Code, Link, NodeRow, routes};
+use holdfast_types::{DurationMs, limits};
 use std::{path::Path, time::Duration};
 use tokio::time::Instant;
-use types::{DurationMs, limits};
 
 /// Waits until all roles of the node send heartbeats, and then for up to [`limits::JOIN_LINKS`] until its links to other
 /// hosts are up. A host that is down keeps no other from joining.

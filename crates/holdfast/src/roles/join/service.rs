@@ -10,14 +10,14 @@ use crate::{
     failure::Failure,
     files, output,
 };
-use api::{Code, routes};
 use clap::{ArgMatches, CommandFactory as _, parser::ValueSource};
+use holdfast_api::{Code, routes};
+use holdfast_types::limits;
 use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 use toml::{Table, Value};
-use types::limits;
 
 const UNIT: &str = "holdfast-node.service";
 /// The unit that the package starts.

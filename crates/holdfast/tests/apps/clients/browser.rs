@@ -1,11 +1,9 @@
 //! Chromium visits both apps over one connection.
 
 use super::Shop;
-use crate::{
-    SOON,
-    driver::{At, Browser},
-};
-use demo::{Outcome, image::run, wait_for};
+use crate::apps::SOON;
+use crate::browser::driver::{At, Browser};
+use holdfast_testkit::{Outcome, image::run, wait_for};
 use std::{
     io::{self, Read as _, Write as _},
     net::{Shutdown, TcpListener, TcpStream},

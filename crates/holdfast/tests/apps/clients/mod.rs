@@ -4,9 +4,9 @@
 
 mod browser;
 
-use crate::{SOON, roomy};
+use crate::apps::{SOON, roomy};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use demo::{Authority, Debian, Failure, Outcome, Platform, Process, Role, image::run, wait_for};
+use holdfast_testkit::{Authority, Debian, Failure, Outcome, Platform, Process, Role, image::run, wait_for};
 use serde_json::Value;
 use std::{fs, net::TcpListener, path::Path, process::Command, thread, time::Instant};
 

@@ -20,16 +20,16 @@ use super::{
     recovery::load,
     segments::{self, ChainReader, NAME, NEXT, Start},
 };
-use api::{AuditRequest, AuditType, Outcome};
+use holdfast_api::{AuditRequest, AuditType, Outcome};
+use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_types::{Timestamp, hex, limits};
 use parking_lot::Mutex;
-use rt::{Disk, DiskError, DiskFile, DiskLock};
 use std::{
     collections::VecDeque,
     ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use types::{Timestamp, hex, limits};
 
 /// Why the journal cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -1,12 +1,12 @@
 use super::*;
-use api::{AuditRequest, AuditType, Outcome};
-use rt::{Fault, Operation, SimDisk};
-use types::EventId;
+use holdfast_api::{AuditRequest, AuditType, Outcome};
+use holdfast_rt::{Fault, Operation, SimDisk};
+use holdfast_types::EventId;
 
 const DIR: &str = "/data";
 
 const SEEN: LogPosition =
-    LogPosition { node: None, epoch: types::Epoch::new(3), event: types::EventId::new(7) };
+    LogPosition { node: None, epoch: holdfast_types::Epoch::new(3), event: holdfast_types::EventId::new(7) };
 
 fn note(act: &str) -> Note {
     let body = Some(serde_json::json!({ "reason": "ein \"Grund\"\n", "cpu": 0.5 }));

@@ -2,11 +2,11 @@
 
 use super::{Audit, Journal, JournalError, Verified};
 use crate::core::{Core, StartError};
-use api::{AuditConfirmation, AuditRequest, AuditRow, AuditType, AuditVerified, Outcome};
-use domain::{Actor, Envelope, Event, Verdict, config::ConfigEvent};
+use holdfast_api::{AuditConfirmation, AuditRequest, AuditRow, AuditType, AuditVerified, Outcome};
+use holdfast_domain::{Actor, Envelope, Event, Verdict, config::ConfigEvent};
+use holdfast_types::{EventId, RequestId, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use types::{EventId, RequestId, Timestamp, limits};
 
 /// The filter of a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -304,12 +304,13 @@ fn confirmation(event: &Event) -> Option<AuditConfirmation> {
         _ => serde_json::to_value(event).ok()?,
     };
     let fields = value.as_object()?.values().next()?;
-    let confirmed: domain::Confirmed = serde_json::from_value(fields.get("confirmed")?.clone()).ok()?;
+    let confirmed: holdfast_domain::Confirmed =
+        serde_json::from_value(fields.get("confirmed")?.clone()).ok()?;
     Some(confirmed_by(&confirmed))
 }
 
 /// A confirmation as shown in rows.
-pub(crate) fn confirmed_by(confirmed: &domain::Confirmed) -> AuditConfirmation {
+pub(crate) fn confirmed_by(confirmed: &holdfast_domain::Confirmed) -> AuditConfirmation {
     let kind = serde_json::to_value(confirmed.kind).expect("a kind is plain data");
     let kind = kind.as_str().expect("and one word").to_owned();
     AuditConfirmation { kind, acknowledged: confirmed.acknowledged.clone() }

@@ -13,12 +13,12 @@ use super::{
     journal::{Files, Journal, JournalError},
 };
 use crate::core::Core;
-use api::{AuditMore, AuditRequest, AuditType, Outcome};
+use holdfast_api::{AuditMore, AuditRequest, AuditType, Outcome};
+use holdfast_types::{NodeId, Timestamp, limits};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use types::{NodeId, Timestamp, limits};
 
 /// An attempt to be recorded.
 #[derive(Clone, Debug)]

@@ -1,8 +1,8 @@
 use super::*;
-use log::MemoryLog;
-use rt::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
+use holdfast_log::MemoryLog;
+use holdfast_rt::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
+use holdfast_types::DurationMs;
 use std::path::Path;
-use types::DurationMs;
 
 const DIR: &str = "/data";
 

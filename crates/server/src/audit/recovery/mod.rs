@@ -15,9 +15,9 @@ use super::{
     journal::{Files, Journal, JournalError, Tail, Verified, describe_missing},
     segments::{self, ChainReader, NAME, NEXT, Start},
 };
-use rt::{Disk, DiskError};
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::{hex, limits};
 use std::{collections::VecDeque, path::Path, sync::Arc};
-use types::{hex, limits};
 
 /// What is left of a segment that was moved away.
 struct Rescued {

@@ -1,9 +1,9 @@
 use super::*;
 use crate::audit::{LogPosition, Note};
-use api::{AuditRequest, AuditType, Outcome};
-use rt::{Fault, SimDisk};
+use holdfast_api::{AuditRequest, AuditType, Outcome};
+use holdfast_rt::{Fault, SimDisk};
+use holdfast_types::Timestamp;
 use std::ops::RangeInclusive;
-use types::Timestamp;
 
 const DIR: &str = "/data";
 const AT: Timestamp = Timestamp::from_ms(1);

@@ -4,8 +4,9 @@
 //! clients delay no others.
 
 use super::reader::{Position, TopicKey};
-use api::ConfigNews;
 use bytes::Bytes;
+use holdfast_api::ConfigNews;
+use holdfast_types::{EventId, limits};
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -16,7 +17,6 @@ use std::{
     },
 };
 use tokio::{sync::watch, time::Instant};
-use types::{EventId, limits};
 
 /// An encoded change.
 #[derive(Clone, Debug)]

@@ -23,7 +23,8 @@ pub(crate) use reader::{Position, TopicKey};
 use super::history::{ClientStages, History, HistoryError};
 use crate::core::Core;
 use buffer::{Memory, Next, Topic};
-use domain::State;
+use holdfast_domain::State;
+use holdfast_types::{EventId, NamespaceId, limits};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -38,7 +39,6 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, MissedTickBehavior},
 };
-use types::{EventId, NamespaceId, limits};
 
 /// Starts watches. Nothing runs while there are none.
 #[derive(Clone)]
@@ -127,7 +127,7 @@ impl ChangeFeed {
         if topics.state.is_none() {
             let history = History::of(&self.0.core);
             (topics.at, topics.state) = (history.last_event(), Some(history.state().clone()));
-            drop(rt::spawn(follow(Arc::downgrade(&self.0))));
+            drop(holdfast_rt::spawn(follow(Arc::downgrade(&self.0))));
         }
         let at = topics.at;
         let begun = || Arc::new(Topic::new(topic_key.clone(), at, self.0.memory.clone()));

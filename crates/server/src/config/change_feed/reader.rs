@@ -2,9 +2,9 @@
 //! watch can continue at any of them.
 
 use crate::config::history::{ClientStages, History, HistoryError, Version};
-use api::ConfigNews;
-use domain::view::NamespaceRow;
-use types::{ConfigKey, EventId, NamespaceId, limits};
+use holdfast_api::ConfigNews;
+use holdfast_domain::view::NamespaceRow;
+use holdfast_types::{ConfigKey, EventId, NamespaceId, limits};
 
 /// Maximum number of events per call.
 const LOOKS: usize = 4096;

@@ -2,14 +2,14 @@
 
 use super::*;
 use crate::core::Answer;
-use domain::{
+use holdfast_domain::{
     Actor, Command, Envelope, Event, codec,
     config::{ConfigCommand, Edit, Inherits, Put, Value},
 };
-use log::{Batch, Log as _, MemoryLog};
-use rt::{OsRandom, SimClock};
+use holdfast_log::{Batch, Log as _, MemoryLog};
+use holdfast_rt::{OsRandom, SimClock};
+use holdfast_types::{Epoch, NamespacePath, OrgId, Timestamp, ValueKind};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use types::{Epoch, NamespacePath, OrgId, Timestamp, ValueKind};
 
 const ORG: OrgId = OrgId::from_u128(1);
 const AT: Timestamp = Timestamp::from_ms(1_763_673_600_000);
@@ -39,7 +39,7 @@ impl Scene {
         let opened = Core::open(log, Arc::new(SimClock::new(AT)), Arc::new(OsRandom));
         let (core, driver) = opened.expect("a sound log");
         let stop = CancellationToken::new();
-        drop(rt::spawn(driver.run(stop.clone())));
+        drop(holdfast_rt::spawn(driver.run(stop.clone())));
         Self { hub: ChangeFeed::new(core.clone()), core, _stop: stop.drop_guard() }
     }
 

@@ -7,15 +7,15 @@
 
 use super::to_api;
 use crate::core::{Core, StartError};
-use api::ValueRow;
-use domain::{
+use holdfast_api::ValueRow;
+use holdfast_domain::{
     Event, State,
     config::{ConfigEvent, Put, Value},
     state::{Entry, Held, reached_in},
     view::{Became, Configs, NamespaceRow, VersionRow, View as _},
 };
+use holdfast_types::{ConfigKey, EventId, NamespaceId, limits};
 use std::{collections::BTreeSet, ops::Bound, sync::Arc};
-use types::{ConfigKey, EventId, NamespaceId, limits};
 
 /// Gaps up to this many events are read over, which is cheaper than another read.
 const NEAR: u64 = 64;

@@ -1,13 +1,13 @@
 //! The past over a log in memory that was written event by event.
 
 use super::*;
-use domain::{
+use holdfast_domain::{
     Actor, Envelope, codec,
     config::{Based, Stage, Who},
 };
-use log::{Batch, Log as _, MemoryLog};
-use rt::{OsRandom, SimClock};
-use types::{ChangeId, Epoch, OrgId, Timestamp, ValueKind};
+use holdfast_log::{Batch, Log as _, MemoryLog};
+use holdfast_rt::{OsRandom, SimClock};
+use holdfast_types::{ChangeId, Epoch, OrgId, Timestamp, ValueKind};
 
 const BASE: NamespaceId = NamespaceId::from_u128(1);
 const SHOP: NamespaceId = NamespaceId::from_u128(2);

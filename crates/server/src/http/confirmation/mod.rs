@@ -24,12 +24,13 @@ use crate::{
     audit::{Audit, AuditedAttempt, Ended, Note, confirmed_by},
     core::Core,
 };
-use api::{Code, ConfirmedBy, Explained, Outcome, Override, Problem, Proof, routes};
-use domain::{
+use holdfast_api::{Code, ConfirmedBy, Explained, Outcome, Override, Problem, Proof, routes};
+use holdfast_domain::{
     Actor, Confirmation, Confirmed, State,
     state::{Holder, Scope},
 };
-use rt::Failpoint;
+use holdfast_rt::Failpoint;
+use holdfast_types::{Name, Timestamp, limits};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -39,7 +40,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
-use types::{Name, Timestamp, limits};
 
 /// What an action would do now. Computed for the explanation and again for the confirmation. A token is bound to all of it
 /// except `facts`, which has the data that changes by itself, such as ages.

@@ -9,7 +9,6 @@ use crate::{
     },
     secret::Secret,
 };
-use api::{ActDone, Client, ClientError, routes};
 use axum::{
     Json, Router,
     extract::{Request, State},
@@ -17,9 +16,11 @@ use axum::{
     response::{IntoResponse, Response},
     routing::post,
 };
-use domain::{Command, Envelope, Event, NewToken, Role, TokenCommand, codec};
-use log::{Batch, Log, MemoryLog};
-use rt::{Clock as _, Disk, Fault, OsRandom, Random as _, SimClock, SimDisk};
+use holdfast_api::{ActDone, Client, ClientError, routes};
+use holdfast_domain::{Command, Envelope, Event, NewToken, Role, TokenCommand, codec};
+use holdfast_log::{Batch, Log, MemoryLog};
+use holdfast_rt::{Clock as _, Disk, Fault, OsRandom, Random as _, SimClock, SimDisk};
+use holdfast_types::{DurationMs, Epoch, EventId, OrgId, RequestId, TokenId};
 use serde_json::json;
 use std::{net::SocketAddr, path::Path, sync::Arc};
 use tokio::{
@@ -27,7 +28,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 use tokio_util::sync::CancellationToken;
-use types::{DurationMs, Epoch, EventId, OrgId, RequestId, TokenId};
 
 const ACT: &str = "/v1/test/acts/one";
 const OTHER: &str = "/v1/test/acts/two";
@@ -326,7 +326,7 @@ async fn without_a_token_it_says_how_to_get_one() {
     let problem: Problem = serde_json::from_slice(&answer).expect("a problem");
     assert_eq!((problem.code, problem.status, problem.exit_code()), (Code::ConfirmationRequired, 428, 5));
     assert!(problem.hint.as_deref().is_some_and(|hint| hint.contains("/v1/test/acts/one?explain")));
-    assert_eq!(problem.outcome, api::Outcome::NotExecuted);
+    assert_eq!(problem.outcome, holdfast_api::Outcome::NotExecuted);
     assert!(world.journal().is_empty(), "nothing was tried");
 }
 
@@ -481,9 +481,9 @@ async fn tokens_are_bounded_for_each_and_for_all() {
 async fn a_journal_that_takes_nothing_refuses_every_guarded_act() {
     let world = World::start().await;
     let token = world.explain("ann", &body()).await.token;
-    world.disk.fail_next(rt::Operation::Sync, Fault::Io);
+    world.disk.fail_next(holdfast_rt::Operation::Sync, Fault::Io);
     let refused = world.confirm("ann", &token, &body()).await.expect_err("not written down");
-    assert_eq!((refused.code, refused.outcome), (Code::Unavailable, api::Outcome::NotExecuted));
+    assert_eq!((refused.code, refused.outcome), (Code::Unavailable, holdfast_api::Outcome::NotExecuted));
     assert!(refused.detail.contains("written down"), "{}", refused.detail);
     // It was not executed and its token is gone; the next one is recorded in place of the lost line.
     world.confirm("ann", &token, &body()).await.expect_err("used up");

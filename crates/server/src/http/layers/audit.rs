@@ -16,11 +16,6 @@ use crate::{
         response::PendingProblem,
     },
 };
-use api::{
-    Code, Outcome, Problem,
-    operation::{Access, Declared},
-    routes as at,
-};
 use axum::{
     body::{Body, HttpBody},
     extract::Request,
@@ -29,7 +24,13 @@ use axum::{
     response::Response,
 };
 use bytes::{Bytes, BytesMut};
-use domain::Actor;
+use holdfast_api::{
+    Code, Outcome, Problem,
+    operation::{Access, Declared},
+    routes as at,
+};
+use holdfast_domain::Actor;
+use holdfast_types::limits;
 use hyper::body::{Frame, SizeHint};
 use serde_json::json;
 use std::{
@@ -37,7 +38,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
 };
-use types::limits;
 
 /// The data of a request that would change something, as an extension of the request.
 #[derive(Clone, Debug, Default)]
@@ -325,7 +325,7 @@ pub(crate) fn source(parts: &Parts) -> Option<String> {
 }
 
 /// The request of a guarded action as the journal has it.
-pub(crate) fn audit_request(request: &crate::http::extract::RawRequest) -> api::AuditRequest {
+pub(crate) fn audit_request(request: &crate::http::extract::RawRequest) -> holdfast_api::AuditRequest {
     let path = request.parts.uri.path_and_query().map_or("/", |whole| whole.as_str());
     let id = request.id();
     audit::request(id, request.parts.method.as_str(), path, &request.body, true).0

@@ -13,23 +13,23 @@ use crate::{
         response::PendingProblem,
     },
 };
-use api::{
-    Code,
-    operation::{Access, Declared},
-    routes,
-};
 use axum::{
     extract::{FromRequestParts, MatchedPath, Request},
     http::{Extensions, HeaderMap, header, request::Parts},
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use domain::{
+use holdfast_api::{
+    Code,
+    operation::{Access, Declared},
+    routes,
+};
+use holdfast_domain::{
     Actor, Role, State as Decided,
     state::{Holder, Person, Scope, Token},
 };
+use holdfast_types::{EventId, Name, NodeId, OrgId, PersonId, RequestId, Timestamp, TokenId};
 use std::collections::BTreeSet;
-use types::{EventId, Name, NodeId, OrgId, PersonId, RequestId, Timestamp, TokenId};
 
 /// The authenticated caller. Handlers of open operations have none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

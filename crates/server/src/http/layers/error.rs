@@ -5,10 +5,6 @@ use super::{audit, forwarding};
 use crate::http::{
     ApiError, Http, extract::request_id, operation_by_path, refused, response::PendingProblem,
 };
-use api::{
-    Code, Problem,
-    operation::{Answer, Declared},
-};
 use axum::{
     body::Body,
     extract::{MatchedPath, Request, State},
@@ -17,13 +13,17 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::FutureExt;
+use holdfast_api::{
+    Code, Problem,
+    operation::{Answer, Declared},
+};
+use holdfast_types::RequestId;
 use std::{
     panic::AssertUnwindSafe,
     pin::pin,
     time::{Duration, UNIX_EPOCH},
 };
 use tokio::time::Instant;
-use types::RequestId;
 
 /// The answer for a path without an operation.
 pub(crate) async fn no_such_path(method: Method, request: Request) -> ApiError {

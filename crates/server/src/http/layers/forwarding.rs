@@ -16,11 +16,6 @@
 use super::audit;
 use crate::cluster::{Cluster, Forwarded, HttpRequest, HttpResponse, Leader};
 use crate::http::{ApiError, Http, Result, extract, refused};
-use api::{
-    Code, Outcome, Problem,
-    operation::{Declared, ServedBy},
-    routes as at,
-};
 use axum::{
     body::Body,
     extract::Request,
@@ -28,10 +23,15 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use log::cluster::TransportError;
+use holdfast_api::{
+    Code, Outcome, Problem,
+    operation::{Declared, ServedBy},
+    routes as at,
+};
+use holdfast_log::cluster::TransportError;
+use holdfast_types::{DurationMs, NodeId, RequestId, limits};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{DurationMs, NodeId, RequestId, limits};
 
 /// The interval in which a leader is looked for during an election.
 const LOOK: Duration = Duration::from_millis(10);
@@ -91,10 +91,10 @@ fn is_recent(age: Option<Duration>) -> bool {
 }
 
 /// The age of the data, if it is too old for reads without `?consistency`: clients that wait for changes should ask
-/// another server. [`api::AGE_UNKNOWN`] if it is not known.
+/// another server. [`holdfast_api::AGE_UNKNOWN`] if it is not known.
 pub(crate) fn cut_off(http: &Http) -> Option<DurationMs> {
     let age = http.cluster.as_ref()?.age(&http.core);
-    (!is_recent(age)).then(|| age.map_or(api::AGE_UNKNOWN, in_ms))
+    (!is_recent(age)).then(|| age.map_or(holdfast_api::AGE_UNKNOWN, in_ms))
 }
 
 fn in_ms(span: Duration) -> DurationMs {
@@ -457,8 +457,11 @@ mod tests {
 
     #[test]
     fn what_may_have_been_heard_is_unknown_and_what_was_not_is_not_executed() {
-        let leader = Leader { node: types::NodeId::from_u128(1), member: log::cluster::Member::default() };
-        let id = RequestId::from_parts(types::Timestamp::from_ms(1), 2);
+        let leader = Leader {
+            node: holdfast_types::NodeId::from_u128(1),
+            member: holdfast_log::cluster::Member::default(),
+        };
+        let id = RequestId::from_parts(holdfast_types::Timestamp::from_ms(1), 2);
         let outcome = |error, id| lost(&leader, &error, id).problem.outcome;
         assert_eq!(outcome(TransportError::Lost("x".into()), Some(id)), Outcome::Unknown);
         assert_eq!(outcome(TransportError::Lost("x".into()), None), Outcome::Unknown);

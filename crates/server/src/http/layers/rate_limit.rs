@@ -4,8 +4,9 @@ use crate::{
     http::response::{ApiError, Result},
     http::sessions::devices::Device,
 };
-use api::{Code, Problem};
-use domain::Actor;
+use holdfast_api::{Code, Problem};
+use holdfast_domain::Actor;
+use holdfast_types::{DurationMs, NodeId, PersonId, Timestamp, limits};
 use std::{
     collections::BTreeMap,
     net::IpAddr,
@@ -16,7 +17,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
-use types::{DurationMs, NodeId, PersonId, Timestamp, limits};
 
 /// Failed logins, and the number of logins by outcome.
 ///
@@ -253,7 +253,7 @@ fn too_fast(detail: &str, wait: Duration, or: &str) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::TokenId;
+    use holdfast_types::TokenId;
 
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_taken_and_then_as_many_as_the_rate_says() {

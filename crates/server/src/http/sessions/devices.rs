@@ -10,9 +10,9 @@
 use super::CookieName;
 use crate::{http::Shared, http::sessions};
 use axum::http::{Extensions, HeaderMap, HeaderValue};
+use holdfast_types::{PersonId, cookie, hex, limits};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use types::{PersonId, cookie, hex, limits};
 
 const COOKIE: CookieName = CookieName { name: cookie::DEVICE, same_site: "Strict" };
 

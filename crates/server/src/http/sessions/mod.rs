@@ -36,24 +36,24 @@ use crate::http::{
     permissions,
 };
 use crate::{cluster::Forwarded, secret::Secret};
-use api::{
-    Code, LoginAnswer, LoginRequest, Problem,
-    operation::{Access, Declared},
-    routes,
-};
 use axum::{
     extract::Request,
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, header, request::Parts},
 };
 use devices::Device;
-use domain::{
+use holdfast_api::{
+    Code, LoginAnswer, LoginRequest, Problem,
+    operation::{Access, Declared},
+    routes,
+};
+use holdfast_domain::{
     Actor, State as Decided,
     state::{Identity, Person},
 };
+use holdfast_types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, cookie, limits};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, net::IpAddr};
-use types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, cookie, limits};
 
 const COOKIE: CookieName = CookieName { name: cookie::SESSION, same_site: "Strict" };
 /// Tells the answering member which session a forwarded request has.

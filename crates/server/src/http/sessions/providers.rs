@@ -1,9 +1,9 @@
 //! Settings of OpenID providers.
 
 use crate::Secret;
+use holdfast_types::{Name, limits};
 use reqwest::Url;
 use std::collections::BTreeSet;
-use types::{Name, limits};
 
 /// Maximum length of a title.
 const TITLE: usize = 64;
@@ -124,7 +124,7 @@ fn secure(what: &'static str, text: &str) -> Result<Url, SettingsError> {
 
 /// Whether the host is a loopback address.
 pub(crate) fn is_loopback(url: &Url) -> bool {
-    egress::address(url).is_some_and(|address| address.is_loopback())
+    holdfast_egress::address(url).is_some_and(|address| address.is_loopback())
 }
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
 //! What a manifest would change in an environment: a flat list in the order of the manifest.
 
-use api::Difference;
-use domain::{
+use holdfast_api::Difference;
+use holdfast_domain::{
     State,
     state::{Environment, Release},
 };
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_types::{
     Name,
     manifest::{Health, HealthKind, HttpOptions, Manifest, Placement, Process, Route, RouteMode, Volume},
     plan::{PinnedImage, RouteMatch},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The current release of an environment, or the one that is being deployed.
 pub(crate) fn target<'a>(state: &'a State, env: &Environment) -> Option<&'a Release> {
@@ -190,7 +190,7 @@ fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manif
         match nodes.count() {
             0 if !rules.require.is_empty() => Some(format!(
                 "{name} requires {}, which no active node has: the deploy waits for one (holdfast nodes label)",
-                types::labels_text(&rules.require)
+                holdfast_types::labels_text(&rules.require)
             )),
             hosts if rules.one_per_host && hosts < wanted => Some(format!(
                 "{name} needs {wanted} hosts (one_per_host) and has {hosts}: the deploy waits for more"

@@ -5,16 +5,16 @@ pub(crate) mod diff;
 use super::{routes::ports, volumes};
 use crate::http::image_resolver;
 use crate::http::{Caller, Http, Path, Query, RawRequest, Result, Versioned, refused, submission, write};
-use api::{ApplyRequest, Code, PlanAnswer, PlanQuery, Problem};
 use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
-use domain::{
+use holdfast_api::{ApplyRequest, Code, PlanAnswer, PlanQuery, Problem};
+use holdfast_domain::{
     Command, Context, DeployCommand, Ports, State as Decided, routes::ports::PortRefusal, state::Environment,
 };
+use holdfast_types::{EnvId, OrgId, limits, manifest::Manifest, plan::PinnedImage};
 use std::{collections::BTreeSet, sync::Arc};
-use types::{EnvId, OrgId, limits, manifest::Manifest, plan::PinnedImage};
 
 /// `POST …/apply`: with `?plan=true` nothing is written, and no request id is needed.
 pub(crate) async fn apply(
@@ -97,7 +97,7 @@ fn check_decision(
     let command = Command::Deploy(DeployCommand::Apply { org, env, manifest, image: image.clone(), ports });
     let (now, actor, judged) = (http.core.now(), caller.actor(), Some(caller.judged));
     let context = Context { now, actor, judged, request: None, cause: None, random: 0 };
-    let decided = domain::decide(&http.core.state(), &command, &context);
+    let decided = holdfast_domain::decide(&http.core.state(), &command, &context);
     decided.map(drop).map_err(|rejection| submission::would_be_refused(&rejection))
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> 
         return Ok(());
     }
     let (state, (observed, _)) = (http.core.state(), http.core.observed());
-    domain::plan::check_volumes(&state, &observed, (org, &request.env), &request.manifest)
+    holdfast_domain::plan::check_volumes(&state, &observed, (org, &request.env), &request.manifest)
         .map_err(|rejection| submission::would_be_refused(&rejection))
 }
 

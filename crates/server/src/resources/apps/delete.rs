@@ -10,10 +10,10 @@ use crate::{
     },
     resources::{environments::EnvironmentRef, instances},
 };
-use api::{ActRequest, Code};
-use domain::{AppCommand, Command, Content, State, state::Environment};
+use holdfast_api::{ActRequest, Code};
+use holdfast_domain::{AppCommand, Command, Content, State, state::Environment};
+use holdfast_types::{EnvId, Name, limits};
 use std::sync::Arc;
-use types::{EnvId, Name, limits};
 
 type Environments = Vec<(EnvId, Arc<Environment>)>;
 
@@ -40,7 +40,7 @@ fn check_volumes(state: &State, envs: &Environments) -> Result<()> {
 /// Fails if one command cannot delete so much.
 fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
     // One more for the app itself.
-    let events = domain::deletion_events(state, envs.iter().map(|(env, _)| *env)) + 1;
+    let events = holdfast_domain::deletion_events(state, envs.iter().map(|(env, _)| *env)) + 1;
     let most = limits::COMMAND_EVENTS;
     let first = envs.iter().map(|(_, env)| &env.name).min().filter(|_| events > most);
     let Some(first) = first else { return Ok(()) };

@@ -3,9 +3,9 @@
 pub(crate) mod delete;
 
 use crate::http::{Caller, FromPath, PathParams, Read, Result, missing};
-use api::{AppRow, Page};
-use domain::State;
-use types::{AppId, Name, OrgId};
+use holdfast_api::{AppRow, Page};
+use holdfast_domain::State;
+use holdfast_types::{AppId, Name, OrgId};
 
 /// An app that a path names.
 pub(crate) struct AppRef {

@@ -16,9 +16,6 @@ use crate::audit::{Filter, JournalPage, JournalRequest, JournalResponse, last_of
 use crate::http::{
     ApiError, Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused, streams,
 };
-use api::{
-    AuditJournal, AuditNews, AuditPage, AuditQuery, AuditRow, AuditVerified, Code, Page, Problem, routes,
-};
 use axum::{
     Json,
     extract::State,
@@ -26,14 +23,17 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use domain::State as Decided;
+use holdfast_api::{
+    AuditJournal, AuditNews, AuditPage, AuditQuery, AuditRow, AuditVerified, Code, Page, Problem, routes,
+};
+use holdfast_domain::State as Decided;
+use holdfast_types::{EventId, NodeId, PersonId, RequestId, TokenId, limits};
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
     str::FromStr,
 };
 use tokio::time::sleep;
-use types::{EventId, NodeId, PersonId, RequestId, TokenId, limits};
 
 /// The position in every source: the log, then each journal. A server without a cluster has one journal without a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 use super::*;
 use crate::audit::Mirrors;
-use api::{AuditRequest, AuditType, Outcome};
-use types::{Epoch, Timestamp};
+use holdfast_api::{AuditRequest, AuditType, Outcome};
+use holdfast_types::{Epoch, Timestamp};
 
 const ONE: NodeId = NodeId::from_u128(1);
 const TWO: NodeId = NodeId::from_u128(2);

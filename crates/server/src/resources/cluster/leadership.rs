@@ -8,15 +8,15 @@ use crate::{
         Caller, Finished, Http, RawRequest, Reason, Result, Shown, Versioned, guarded_action, proof, refused,
     },
 };
-use api::{ActDone, ClusterActRequest, Code, Problem};
 use axum::{extract::State, response::Response};
-use domain::Confirmed;
-use log::{
+use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
+use holdfast_domain::Confirmed;
+use holdfast_log::{
     Log,
     cluster::{HandedOver, TransportError},
 };
+use holdfast_types::{EventId, NodeId, limits};
 use serde_json::json;
-use types::{EventId, NodeId, limits};
 
 /// `POST /v1/cluster/handover`: the leader does it. If the leader's disk does not answer, its journal cannot store the
 /// confirmation: then another server confirms it and asks the leader.
@@ -173,7 +173,7 @@ fn fencing(cluster: &Cluster, sequences: bool) -> Shown {
 
 async fn fenced(cluster: Cluster, name: String) -> Finished {
     let log = cluster.log().clone();
-    let fenced = rt::blocking(move || (log.fence(), log.head())).await;
+    let fenced = holdfast_rt::blocking(move || (log.fence(), log.head())).await;
     let (why, code) = match fenced {
         Ok((Ok(epoch), head)) => {
             let done = format!(

@@ -21,16 +21,16 @@ use crate::{
     cluster::{Cluster, HttpRequest, Invitation, MemberReport, clocks},
     secret::Secret,
 };
-use api::{
+use axum::{extract::State, response::Response};
+use bytes::Bytes;
+use holdfast_api::{
     ClusterActRequest, ClusterStatus, Code, Fingerprint, MemberJoinRequest, MemberJoinSecret, MemberRow,
     Outcome, PeerRefused, Problem, Ready, ServerAddress, SnapshotDone, routes as at,
 };
-use axum::{extract::State, response::Response};
-use bytes::Bytes;
-use domain::{ClusterCommand, Command, NewToken};
-use log::cluster::{Member, TransportError};
+use holdfast_domain::{ClusterCommand, Command, NewToken};
+use holdfast_log::cluster::{Member, TransportError};
+use holdfast_types::{ByteSize, EventId, NodeId, Timestamp, limits};
 use std::time::Duration;
-use types::{ByteSize, EventId, NodeId, Timestamp, limits};
 
 /// The interval in which another server is asked for its key.
 const LOOK: Duration = Duration::from_millis(100);

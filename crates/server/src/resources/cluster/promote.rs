@@ -9,9 +9,9 @@ use crate::{
         proof, refused,
     },
 };
-use api::{ActDone, ClusterActRequest, Code, Problem};
 use axum::{extract::State, response::Response};
-use log::{
+use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
+use holdfast_log::{
     Log,
     cluster::{Denied, Position, PreVote, Promotion, Validation},
 };

@@ -9,12 +9,12 @@ use crate::{
         proof, refused, write,
     },
 };
-use api::{ActDone, ClusterActRequest, Code};
 use axum::{extract::State, response::Response};
-use domain::{ClusterCommand, Command, State as Decided};
+use holdfast_api::{ActDone, ClusterActRequest, Code};
+use holdfast_domain::{ClusterCommand, Command, State as Decided};
+use holdfast_types::NodeId;
 use serde_json::json;
 use std::{collections::BTreeSet, time::Duration};
-use types::NodeId;
 
 /// `POST /v1/cluster/remove`: permanent.
 pub(crate) async fn remove(
@@ -129,8 +129,8 @@ async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<Shown> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain::state::MemberState;
-    use types::EventId;
+    use holdfast_domain::state::MemberState;
+    use holdfast_types::EventId;
 
     #[test]
     fn those_that_are_leaving_are_not_left() {

@@ -8,19 +8,19 @@ use crate::config::{
     to_api::{by_whom, put, row},
 };
 use crate::core::Core;
-use api::{ChangeRow, ChangeStage, ChangeStepRow, PutBody, ThreeWayRow};
-use domain::{
+use holdfast_api::{ChangeRow, ChangeStage, ChangeStepRow, PutBody, ThreeWayRow};
+use holdfast_domain::{
     State,
     config::{Put, Stage, Value},
     state::{Entry, Held, Reader},
     view::{self, Became, Configs, ProposedRow, VersionRow},
 };
+use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, Timestamp, hex, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::Arc,
 };
-use types::{ChangeId, ConfigKey, EventId, NamespaceId, Timestamp, hex, limits};
 
 const fn stage(stage: Stage) -> ChangeStage {
     match stage {
@@ -38,7 +38,7 @@ pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp
     let found = past.changes.get(&id)?;
     let open = state.config.changes.get(&id);
     let (approvals, needed) = match open {
-        Some(open) => domain::approvals(state, open, now),
+        Some(open) => holdfast_domain::approvals(state, open, now),
         None => (u8::try_from(found.approvals).unwrap_or(u8::MAX), 0),
     };
     let awaited = open.and_then(|open| state.config.holds_up(open, now));

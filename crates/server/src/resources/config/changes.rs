@@ -12,21 +12,21 @@ use crate::http::{
     guarded_action::{bound, proof},
     missing, read, refused, submission,
 };
-use api::{
+use axum::extract::State;
+use holdfast_api::{
     ActRequest, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery, Code,
     CommentRequest, DraftRequest, EditBody, Override, Page, Problem, RejectRequest, ScheduleRequest,
     StagedPublishRequest, WithdrawRequest,
 };
-use axum::extract::State;
-use domain::{
+use holdfast_domain::{
     Command, Confirmation, Confirmed, Content, Context, State as Decided,
     config::{ChangeStep, ConfigCommand, Edit, Put, Stage},
     state::{Change, Namespace},
     view::Configs,
 };
+use holdfast_types::{ChangeId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use types::{ChangeId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
 
 /// The view of configuration. If it does not have the whole state in time, it is shown as it is.
 async fn view(http: &Http, state: &Decided) -> Configs {
@@ -48,7 +48,7 @@ pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<Ch
         let is_open = !matches!(found.stage, Stage::Published | Stage::Withdrawn);
         let is_mine = || {
             let open = state.config.changes.get(id);
-            open.is_some_and(|open| domain::can_approve(&state, open, caller.actor(), now))
+            open.is_some_and(|open| holdfast_domain::can_approve(&state, open, caller.actor(), now))
         };
         before.is_none_or(|before| *id < before)
             && state.config.owners.get(&found.namespace) == Some(&org)
@@ -260,7 +260,7 @@ fn possible(
         at: now,
     };
     let context = Context { now, actor, judged: None, request: None, cause: None, random: 0 };
-    match domain::decide(state, &command(supposed), &context) {
+    match holdfast_domain::decide(state, &command(supposed), &context) {
         Err(rejection) if !rejection.is_undecided() => Err(submission::would_be_refused(&rejection)),
         _ => Ok(()),
     }
@@ -271,9 +271,9 @@ fn explain_break_glass(
     state: &Decided,
     (change, namespace): (&Change, &Namespace),
     content: &Content,
-    now: types::Timestamp,
+    now: holdfast_types::Timestamp,
 ) -> Shown {
-    let (has, needed) = domain::approvals(state, change, now);
+    let (has, needed) = holdfast_domain::approvals(state, change, now);
     let (path, release) = (&namespace.path, namespace.release + 1);
     Shown {
         will: vec![
@@ -307,7 +307,7 @@ fn explain_break_glass(
 }
 
 /// A shortened edit for the explanation.
-fn fact(edit: &domain::config::Based) -> Value {
+fn fact(edit: &holdfast_domain::config::Based) -> Value {
     let becomes = match &edit.put {
         Put::Set(value) => {
             let text = match to_api::json(value) {

@@ -5,11 +5,11 @@
 
 use crate::config::to_api;
 use crate::http::response::{ApiError, refused};
-use api::{Code, Problem};
 use axum::http::{HeaderMap, header};
-use domain::config::Value;
-use formats::{Format, Unwritable, dotenv};
-use types::{ConfigKey, ValueKind};
+use holdfast_api::{Code, Problem};
+use holdfast_domain::config::Value;
+use holdfast_formats::{Format, Unwritable, dotenv};
+use holdfast_types::{ConfigKey, ValueKind};
 
 /// One representation of a response.
 pub(crate) struct Representation<F> {
@@ -83,9 +83,11 @@ pub(crate) fn document(format: Format, values: &[(&ConfigKey, &Value)]) -> Resul
         Format::Env => readable
             .map(|(key, value)| (key.to_string(), dotenv::value(value.kind, &to_api::json(value))))
             .collect(),
-        _ => formats::levels(readable.map(|(key, value)| (key.to_string(), to_api::json(value))).collect())?,
+        _ => holdfast_formats::levels(
+            readable.map(|(key, value)| (key.to_string(), to_api::json(value))).collect(),
+        )?,
     };
-    Ok(formats::write(format, &fields)?.text)
+    Ok(holdfast_formats::write(format, &fields)?.text)
 }
 
 #[cfg(test)]

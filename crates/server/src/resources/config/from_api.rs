@@ -1,16 +1,16 @@
 //! Converts values and settings from the API to the domain.
 
 use crate::http;
-use api::{EditBody, NamespaceSettings, PutBody, ReviewersBody, SettingName, ValueBody, exact_json};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use domain::{
+use holdfast_api::{EditBody, NamespaceSettings, PutBody, ReviewersBody, SettingName, ValueBody, exact_json};
+use holdfast_domain::{
     State,
     config::{Edit, Expect, Put, Reviewers, Setting, Settings, Unfit, Value},
     state::{Change, Entry},
 };
+use holdfast_types::{ConfigKey, Name, NamespaceId, OrgId, PersonId, ValueKind};
 use serde_json::Value as Json;
 use std::{borrow::Cow, sync::Arc};
-use types::{ConfigKey, Name, NamespaceId, OrgId, PersonId, ValueKind};
 
 /// Converts settings; also returns the writers.
 ///
@@ -97,7 +97,7 @@ pub(crate) fn value(body: &ValueBody, before: Option<&Value>, was_secret: bool) 
     if exact_json::is_lost(&body.value) {
         return Err(Unfit::new("a value that can be kept", exact_json::LOST));
     }
-    let kind = kind(body.kind, was_secret, || formats::kind(&body.value))?;
+    let kind = kind(body.kind, was_secret, || holdfast_formats::kind(&body.value))?;
     let notes = (body.description.as_deref(), body.tags.as_deref());
     if kind != ValueKind::Secret || !body.value.is_null() {
         return of_bytes((kind, &bytes(kind, &body.value)?), notes, before);
@@ -159,9 +159,9 @@ fn bytes(kind: ValueKind, value: &Json) -> Result<Cow<'_, [u8]>, Unfit> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain::state::Held;
+    use holdfast_domain::state::Held;
+    use holdfast_types::EventId;
     use serde_json::json;
-    use types::EventId;
 
     fn made(kind: Option<ValueKind>, value: Json) -> Result<(ValueKind, Vec<u8>), Unfit> {
         let body = ValueBody { kind, value, description: None, tags: None };

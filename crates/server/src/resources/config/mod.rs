@@ -20,15 +20,15 @@ use crate::config::history::History;
 use crate::http::{
     ApiError, Caller, FromPath, Http, PathParams, Precondition, Result, Versioned, missing, read, refused,
 };
-use api::{Code, Page, PageQuery, Problem};
 use axum::{
     body::Body,
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use domain::{State as Decided, config::Expect, state::Namespace};
+use holdfast_api::{Code, Page, PageQuery, Problem};
+use holdfast_domain::{State as Decided, config::Expect, state::Namespace};
+use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, limits};
 use std::sync::Arc;
-use types::{ConfigKey, EventId, NamespaceId, NamespacePath, OrgId, limits};
 
 /// `{namespace}` of a path.
 pub(crate) struct NamespaceRef {
@@ -65,7 +65,7 @@ pub(crate) fn find_namespace(state: &Decided, org: OrgId, path: &str) -> Result<
 
 /// The key of a path.
 fn key(text: &str) -> Result<ConfigKey> {
-    text.parse().map_err(|error: types::ParseError| refused(Code::InvalidRequest, error.to_string()))
+    text.parse().map_err(|error: holdfast_types::ParseError| refused(Code::InvalidRequest, error.to_string()))
 }
 
 /// The expected last change of a namespace's settings, from `If-Match`; compared when the command is decided. An

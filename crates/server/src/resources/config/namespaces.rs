@@ -9,17 +9,17 @@ use crate::http::{
     guarded_action::{bound, proof},
     missing,
 };
-use api::{
+use holdfast_api::{
     ActRequest, Code, NamespaceChange, NamespaceRequest, NamespaceRow, NamespaceSettings, Page, Problem,
     SettingName,
 };
-use domain::{
+use holdfast_domain::{
     Command, Content, State as Decided,
     config::{ConfigCommand, Inherits, Reviewers, Settings},
     state::Namespace,
 };
+use holdfast_types::{Name, NamespaceId, NamespacePath, OrgId};
 use std::{collections::BTreeSet, sync::Arc};
-use types::{Name, NamespaceId, NamespacePath, OrgId};
 
 /// `GET …/config`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<NamespaceRow>> {
@@ -52,7 +52,7 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     let NamespaceChange { inherits, description, settings, inherit } = write.body;
     let (settings, writers) = of_org(state, org, settings)?;
     let front = inherit.contains(&SettingName::Inherits).then_some(Inherits::Front);
-    let change = domain::config::NamespaceChange {
+    let change = holdfast_domain::config::NamespaceChange {
         inherits: inherits.map(|from| from_path(state, org, &from)).transpose()?.or(front),
         description: description.map(Into::into),
         settings: Some(Arc::new(settings)),

@@ -1,14 +1,14 @@
 //! The next possible steps of a change, checked with the rules that decide them.
 
 use crate::http::{Caller, Http, Result, permissions::Permission};
-use api::OpenStepRow;
-use domain::{
+use holdfast_api::OpenStepRow;
+use holdfast_domain::{
     Command, Context, State as Decided,
     config::{ChangeStep, ConfigCommand},
     state::Change,
 };
+use holdfast_types::{ChangeId, DurationMs, Timestamp};
 use std::sync::Arc;
-use types::{ChangeId, DurationMs, Timestamp};
 
 /// The time of the hypothetical schedule.
 const AHEAD: DurationMs = DurationMs::from_secs(3600);
@@ -40,7 +40,7 @@ fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(&'static s
     if !change.stage.is_reviewed() {
         return vec![("submit", ChangeStep::Submit), withdraw];
     }
-    let (has, needed) = domain::approvals(state, change, now);
+    let (has, needed) = holdfast_domain::approvals(state, change, now);
     let approve = (has < needed).then_some(("approve", ChangeStep::Approve { revision, hash }));
     let others = [
         ("reject", ChangeStep::Reject { revision, reason: why }),
@@ -54,7 +54,7 @@ fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(&'static s
 /// Why a command would be refused or have no effect.
 fn foreseen(caller: &Caller, state: &Decided, command: &Command, now: Timestamp) -> Option<String> {
     let context = Context { now, actor: caller.actor(), judged: None, request: None, cause: None, random: 0 };
-    match domain::decide(state, command, &context) {
+    match holdfast_domain::decide(state, command, &context) {
         Ok(decision) if decision.events.is_empty() => Some("you have done it".to_owned()),
         Ok(_) => None,
         Err(rejection) if rejection.is_undecided() => None,

@@ -11,18 +11,18 @@ use super::{
 use crate::config::history::{ClientStages, HistoricView, History, HistoryError, Version, VersionedValue};
 use crate::config::to_api;
 use crate::http::{ApiError, Http, Read, Result, Write, missing, refused};
-use api::{
+use holdfast_api::{
     Code, CompareQuery, ComparedRow, ConfigRollbackRequest, Page, Problem, PublicationRow, ValueQuery,
     ValueRow, ValuesQuery, VersionRow,
 };
-use domain::{
+use holdfast_domain::{
     config::{ConfigCommand, Edit, Expect, Put, Value},
     state::{Entry, Held, Namespace},
     view::{self, Became},
 };
-use formats::Format;
+use holdfast_formats::Format;
+use holdfast_types::{ClientId, ConfigKey, EventId, NamespaceId, NamespacePath, limits};
 use std::{ops::Bound, sync::Arc};
-use types::{ClientId, ConfigKey, EventId, NamespaceId, NamespacePath, limits};
 
 /// The history of a namespace.
 fn history(past: &History, id: NamespaceId) -> Result<&Arc<view::NamespaceRow>> {

@@ -13,19 +13,19 @@ use crate::{
         missing, refused,
     },
 };
-use api::{
+use axum::extract::State;
+use holdfast_api::{
     ClientHeard, ClientRow, ClientWord, Code, Page, Problem, RolloutAct, RolloutAnswer, RolloutRequest,
     RolloutRow, StageRow, StagedWriteRequest, StagesRequest,
 };
-use axum::extract::State;
-use domain::{
+use holdfast_domain::{
     State as Decided,
     config::{ConfigCommand, RolloutStep},
     plan::{ClientReport, ClientReports},
     state::{Reader, Rollout},
 };
+use holdfast_types::{ClientId, Name, NamespaceId, NamespacePath, Stages, limits};
 use std::sync::Arc;
-use types::{ClientId, Name, NamespaceId, NamespacePath, Stages, limits};
 
 /// `GET …/rollout`
 pub(crate) async fn show(read: Read, place: NamespaceRef) -> Result<RolloutAnswer> {
@@ -174,7 +174,7 @@ fn rows(
     state: &Decided,
     fleet: &ClientReports,
     id: NamespaceId,
-    now: types::Timestamp,
+    now: holdfast_types::Timestamp,
 ) -> Vec<(String, ClientRow)> {
     let (mut rows, mut waiting) = (Vec::new(), vec![id]);
     while let Some(id) = waiting.pop() {

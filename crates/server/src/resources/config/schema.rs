@@ -7,15 +7,15 @@ use crate::http::{
     guarded_action::{bound, proof},
     refused, submission,
 };
-use api::{Code, SchemaAnswer, SchemaRequest, exact_json};
-use domain::{
+use holdfast_api::{Code, SchemaAnswer, SchemaRequest, exact_json};
+use holdfast_domain::{
     Command, Content, State as Decided,
     config::{ConfigCommand, ConfigRefusal, Schema},
     state::Namespace,
 };
+use holdfast_types::NamespacePath;
 use serde_json::Value as Json;
 use std::sync::Arc;
-use types::NamespacePath;
 
 /// `GET …/schema`
 pub(crate) async fn show(read: Read, namespace: NamespaceRef) -> Result<SchemaAnswer> {

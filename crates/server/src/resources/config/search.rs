@@ -6,10 +6,10 @@ use super::{
 };
 use crate::config::to_api::row;
 use crate::http::{Read, Result};
-use api::{Page, SearchQuery, ValueRow, ValuesQuery};
-use domain::{State as Decided, state::Reader};
+use holdfast_api::{Page, SearchQuery, ValueRow, ValuesQuery};
+use holdfast_domain::{State as Decided, state::Reader};
+use holdfast_types::{ConfigKey, NamespacePath, OrgId};
 use std::ops::Bound;
-use types::{ConfigKey, NamespacePath, OrgId};
 
 /// `GET /v1/orgs/{org}/values`
 pub(crate) async fn find(read: Read<SearchQuery>, org: OrgId) -> Result<Page<ValueRow>> {

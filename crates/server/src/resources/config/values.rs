@@ -13,24 +13,24 @@ use crate::http::{
     ApiError, Caller, FromPath, Http, Path, PathParams, Precondition, Query, RawRequest, Read, Result,
     Versioned, Write, missing, read, refused, write,
 };
-use api::{
-    Code, ConditionBody, EditBody, ExplainQuery, LayerRow, LayerSays, Page, Problem, Receipt, ValueBody,
-    ValueQuery, ValueRow, ValueWriteQuery, ValuesQuery, WriteRequest,
-};
 use axum::{
     extract::State,
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse, Response},
 };
-use domain::{
+use holdfast_api::{
+    Code, ConditionBody, EditBody, ExplainQuery, LayerRow, LayerSays, Page, Problem, Receipt, ValueBody,
+    ValueQuery, ValueRow, ValueWriteQuery, ValuesQuery, WriteRequest,
+};
+use holdfast_domain::{
     State as Decided,
     config::{ConfigCommand, ConfigRefusal, Edit, Put, Unfit, Value, control_character},
     state::{Entry, Layer, Reader, Seen},
 };
-use formats::{Format, without_line_end};
+use holdfast_formats::{Format, without_line_end};
+use holdfast_types::{ClientId, ConfigKey, EventId, Name, NamespaceId, ValueKind, hex, limits};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
-use types::{ClientId, ConfigKey, EventId, Name, NamespaceId, ValueKind, hex, limits};
 
 /// Representations of the values of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +133,9 @@ impl<'q> ValueFilter<'q> {
         let tag = query.tag.as_ref().map(|tag| tag.parse()).transpose();
         let after = query.cursor.as_ref().map(|cursor| cursor.parse().map_err(|_| no_cursor(cursor)));
         Ok(Self {
-            tag: tag.map_err(|error: types::ParseError| refused(Code::InvalidRequest, error.to_string()))?,
+            tag: tag.map_err(|error: holdfast_types::ParseError| {
+                refused(Code::InvalidRequest, error.to_string())
+            })?,
             search: query.search.as_ref().map(|text| text.to_lowercase()),
             prefix: query.prefix.as_deref().unwrap_or_default(),
             after: after.transpose()?,

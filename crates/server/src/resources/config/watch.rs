@@ -14,7 +14,6 @@ use crate::http::{
     serve::Stopping,
     streams::{self, StreamPermit},
 };
-use api::{Code, Problem, WatchQuery, routes};
 use axum::{
     body::Body,
     extract::State,
@@ -22,14 +21,15 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use domain::{
+use futures_util::{Stream, StreamExt, stream};
+use holdfast_api::{Code, Problem, WatchQuery, routes};
+use holdfast_domain::{
     State as Decided, node_plans,
     view::{Configs, View as _},
 };
-use futures_util::{Stream, StreamExt, stream};
+use holdfast_types::{ClientId, Epoch, EventId, Name, NamespacePath, NodeId, OrgId, limits};
 use std::{convert::Infallible, time::Duration};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
-use types::{ClientId, Epoch, EventId, Name, NamespacePath, NodeId, OrgId, limits};
 
 /// `GET …/config/{namespace}/watch`
 pub(crate) async fn watch(

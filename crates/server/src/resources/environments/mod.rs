@@ -9,16 +9,16 @@ use super::{
     routes::ports,
 };
 use crate::http::{Caller, FromPath, PathParams, Read, Result, Write, image_resolver, missing, refused};
-use api::{
+use holdfast_api::{
     ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest,
     RollbackRequest, ScaleRequest,
 };
-use domain::{
+use holdfast_domain::{
     Command, DeployCommand, State,
     state::{Environment, InstanceState},
 };
+use holdfast_types::{EnvId, EventId, Name, OrgId, ReleaseId};
 use std::sync::Arc;
-use types::{EnvId, EventId, Name, OrgId, ReleaseId};
 
 /// An environment that a path names.
 pub(crate) struct EnvironmentRef {

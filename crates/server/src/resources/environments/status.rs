@@ -7,14 +7,14 @@ use crate::resources::{
     instances, nodes, releases, routes,
     volumes::rows::Rows,
 };
-use api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
-use domain::{
+use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
+use holdfast_domain::{
     node_plans::edge_plan,
     plan::{self, Observed},
     state::{Instance, InstanceState},
 };
+use holdfast_types::{Generation, InstanceId, Name, limits};
 use std::{collections::BTreeSet, sync::Arc};
-use types::{Generation, InstanceId, Name, limits};
 
 /// Everything about one environment.
 pub(crate) fn of(snapshot: &Snapshot, env: &EnvironmentRef) -> EnvStatus {
@@ -147,7 +147,7 @@ pub(crate) fn explanation(snapshot: &Snapshot, env: &EnvironmentRef) -> Explanat
         why: line.why,
         since_event: Some(line.since),
     };
-    let row = |plan::Candidate { process, node, instances, why }| api::PlacementRow {
+    let row = |plan::Candidate { process, node, instances, why }| holdfast_api::PlacementRow {
         process,
         node,
         instances,

@@ -2,7 +2,7 @@
 
 use super::Page;
 use crate::{http::Shared, resources::certificates::state_of};
-use api::CertificateState;
+use holdfast_api::CertificateState;
 
 pub(crate) fn figures(http: &Shared, page: &mut Page) {
     let (state, now) = (http.core.state(), http.core.now());

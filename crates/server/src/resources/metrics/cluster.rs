@@ -5,8 +5,8 @@ use crate::{
     cluster::{Cluster, log_sizes::PARTS},
     http::Shared,
 };
+use holdfast_types::limits;
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
-use types::limits;
 
 /// The roles of a member in consensus.
 const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "stopped"];
@@ -54,7 +54,7 @@ pub(crate) fn members(http: &Shared, page: &mut Page) {
     page.gauge("log_damaged", help, u8::from(cluster.damage_warning().is_some()));
     let age = cluster.age(&http.core).map_or("+Inf".to_owned(), |age| age.as_secs_f64().to_string());
     page.gauge("read_age_seconds", "How old what is read here is at most; +Inf if that is not known.", age);
-    let labels = |node: &types::NodeId| {
+    let labels = |node: &holdfast_types::NodeId| {
         let name = status.members.get(node).map(|member| member.name.clone()).unwrap_or_default();
         (node.to_string(), name)
     };
@@ -97,7 +97,7 @@ pub(crate) fn disk(http: &Shared, page: &mut Page) {
     if let Some(free) = report.disk_free {
         page.gauge("disk_free_bytes", "Free space of the log's file system.", free);
     }
-    if let Ok(size) = rt::RealDisk.usable_space(&dir) {
+    if let Ok(size) = holdfast_rt::RealDisk.usable_space(&dir) {
         page.gauge("disk_size_bytes", "What of the log's file system can be used, free or not.", size);
     }
     let help = "1 while writes are refused for want of space.";

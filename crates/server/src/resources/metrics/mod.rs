@@ -9,15 +9,15 @@ mod volumes;
 
 use crate::core::metrics::Outcome;
 use crate::http::{ApiError, Http, Shared, refused};
-use api::Code;
 use axum::{
     extract::State,
     http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
-use domain::{BackupStep, view};
-use rt::metrics::{CONTENT_TYPE, Page};
-use types::{Timestamp, limits};
+use holdfast_api::Code;
+use holdfast_domain::{BackupStep, view};
+use holdfast_rt::metrics::{CONTENT_TYPE, Page};
+use holdfast_types::{Timestamp, limits};
 
 /// `GET /metrics`
 pub(crate) async fn show(State(http): State<Http>) -> Result<Response, ApiError> {
@@ -152,7 +152,7 @@ fn audit_figures(http: &Shared, page: &mut Page) {
     page.gauge("audit_queue", "Attempts that wait to be written down.", figures.queued);
     page.gauge("audit_queue_limit", "Attempts that may wait.", limits::AUDIT_QUEUE);
     let count = |kind: &str| figures.written.get(kind).copied().unwrap_or_default();
-    let lines = api::AuditType::ALL.map(|kind| (kind.as_str(), count(kind.as_str())));
+    let lines = holdfast_api::AuditType::ALL.map(|kind| (kind.as_str(), count(kind.as_str())));
     page.by(("audit_lines_total", "counter", "Lines written since the start, by type."), "type", lines);
     page.counter("audit_counted_total", "Attempts of floods that were only counted.", figures.counted);
     page.counter("audit_lost_total", "Attempts that could not be written down.", figures.lost);

@@ -2,10 +2,10 @@
 
 use super::Page;
 use crate::http::Shared;
-use domain::{Alert, NodeHealth, state::NodeState};
+use holdfast_domain::{Alert, NodeHealth, state::NodeState};
+use holdfast_types::{NodeId, limits, plan::NodeRole};
 use serde::Serialize;
 use std::{cmp::Reverse, collections::BTreeMap, sync::atomic::Ordering};
-use types::{NodeId, limits, plan::NodeRole};
 
 pub(crate) fn figures(http: &Shared, page: &mut Page) {
     // Only the leader gets heartbeats.
@@ -48,7 +48,8 @@ fn leases(http: &Shared, page: &mut Page) {
     page.gauge("nodes_apart", "Nodes that hold a plan which this log never made.", apart);
     let short = observed.nodes.values().filter_map(|seen| seen.agent.as_ref()?.pressure).count();
     page.gauge("nodes_short", "Nodes that take no new instances for want of something.", short);
-    let drains = state.nodes.keys().filter_map(|id| domain::plan::drain(&state, *id, &observed, now));
+    let drains =
+        state.nodes.keys().filter_map(|id| holdfast_domain::plan::drain(&state, *id, &observed, now));
     let stuck = drains.filter(|drain| !drain.stuck.is_empty()).count();
     page.gauge("drains_stuck", "Draining nodes with an instance that cannot move.", stuck);
 }
@@ -74,7 +75,7 @@ fn scheduler(http: &Shared, page: &mut Page) {
 }
 
 fn states(http: &Shared, page: &mut Page) {
-    use domain::state::{DeployState as Deploy, InstanceState as Instance, NodeState as Node};
+    use holdfast_domain::state::{DeployState as Deploy, InstanceState as Instance, NodeState as Node};
     const NODES: [Node; 4] = [Node::Enrolled, Node::Active, Node::Draining, Node::Disabled];
     const INSTANCES: [Instance; 7] = [
         Instance::Allocated,

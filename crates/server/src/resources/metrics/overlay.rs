@@ -2,9 +2,9 @@
 
 use super::Page;
 use crate::{http::Shared, resources::nodes::overlay::tunnel};
-use api::Link;
+use holdfast_api::Link;
+use holdfast_types::limits;
 use std::cmp::Reverse;
-use types::limits;
 
 /// The name of a gauge, its help, and its value for a link.
 type Gauge = (&'static str, &'static str, fn(&Link) -> Option<f64>);

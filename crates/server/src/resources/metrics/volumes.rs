@@ -5,9 +5,9 @@ use crate::{
     http::Shared,
     resources::volumes::rows::{Rows, state_of},
 };
-use api::VolumeState;
+use holdfast_api::VolumeState;
+use holdfast_types::limits;
 use std::cmp::Reverse;
-use types::limits;
 
 pub(crate) fn figures(http: &Shared, page: &mut Page) {
     use VolumeState::{
@@ -43,7 +43,10 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     page.by(("volume_proven_age_seconds", "gauge", help), "volume", ages);
 
     let rooms = observed.nodes.iter().filter_map(|(id, seen)| {
-        Some((id, domain::volumes::room(&state, *id, seen.agent.as_ref()?.volumes.as_ref()?).bytes()))
+        Some((
+            id,
+            holdfast_domain::volumes::room(&state, *id, seen.agent.as_ref()?.volumes.as_ref()?).bytes(),
+        ))
     });
     let help = "The size of further volumes that fit on a node.";
     page.by(("volume_room_bytes", "gauge", help), "node", rooms.take(limits::METRICS_NODES));

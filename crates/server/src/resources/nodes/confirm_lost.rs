@@ -4,11 +4,11 @@ use crate::{
     http::{GuardedAction, Result, Shown, Write, bound, missing, refused},
     resources::{instances, volumes::warnings},
 };
-use api::{ActRequest, Code, Override};
-use domain::{
+use holdfast_api::{ActRequest, Code, Override};
+use holdfast_domain::{
     Command, Content, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, SchedulerCommand, State, state::Node,
 };
-use types::{NodeId, limits};
+use holdfast_types::{NodeId, limits};
 
 /// `POST /v1/nodes/{node}/confirm-lost`
 pub(crate) async fn confirm(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {

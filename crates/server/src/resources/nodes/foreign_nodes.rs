@@ -5,13 +5,13 @@ use crate::{
     heartbeats::{ForeignPlan, LogRef},
     resources::volumes::warnings,
 };
-use api::ApartRow;
-use domain::{State, node_plans, plan::Observed};
-use std::collections::{BTreeMap, BTreeSet};
-use types::{
+use holdfast_api::ApartRow;
+use holdfast_domain::{State, node_plans, plan::Observed};
+use holdfast_types::{
     InstanceId, NodeId, limits,
     plan::{Desired, NodeRole},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// All of them.
 pub(crate) struct Apart {

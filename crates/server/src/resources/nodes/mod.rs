@@ -13,14 +13,16 @@ use crate::http::{
     Write, missing, refused,
 };
 use crate::secret::Secret;
-use api::{Code, EnrolRequest, Enrolled, JoinTokenRequest, NodeRow, NodeSettings, Outcome, Page, Problem};
 use axum::extract::State;
-use domain::{
+use holdfast_api::{
+    Code, EnrolRequest, Enrolled, JoinTokenRequest, NodeRow, NodeSettings, Outcome, Page, Problem,
+};
+use holdfast_domain::{
     Actor, Command, NewToken, NodeCommand, NodeHealth, Role, State as Decided,
     plan::{Observed, RoleStatus},
     state::{Node, NodeState},
 };
-use types::{Name, NodeId, Timestamp, TokenId, limits, plan::Capacity};
+use holdfast_types::{Name, NodeId, Timestamp, TokenId, limits, plan::Capacity};
 
 /// Why a server knows no leases.
 pub(crate) const NO_LEASES: &str = "only the leader knows whether agents, edges and links work, and this answer is \
@@ -55,8 +57,8 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
     });
     let mut page = read.page(rows.map(|row| (row.name.to_string(), row)));
     for row in &mut page.rows {
-        let drain = domain::plan::drain(&read.state, row.id, &observed, now);
-        row.drain = drain.map(|drain| api::DrainStatus {
+        let drain = holdfast_domain::plan::drain(&read.state, row.id, &observed, now);
+        row.drain = drain.map(|drain| holdfast_api::DrainStatus {
             left: drain.left,
             parallel: read.state.nodes[&row.id].drain_parallel,
             // Only the leader has the leases that tell.
@@ -80,7 +82,8 @@ fn with_loss(state: &Decided, mut row: NodeRow) -> NodeRow {
         row.state = "lost".to_owned();
     } else if row.state == "offline" {
         let raised = |alert| state.scheduler.alerts.get(&alert).map(|raised| raised.text.clone());
-        row.held = raised(domain::Alert::Suspicion).or_else(|| raised(domain::Alert::MoveLimit));
+        row.held =
+            raised(holdfast_domain::Alert::Suspicion).or_else(|| raised(holdfast_domain::Alert::MoveLimit));
     }
     row
 }
@@ -198,7 +201,7 @@ pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Resu
         roles: body.roles.into_iter().collect(),
         capacity: body.capacity,
         labels: body.labels,
-        addressing: domain::Addressing { ranges: http.ranges, host_networks: body.host_networks },
+        addressing: holdfast_domain::Addressing { ranges: http.ranges, host_networks: body.host_networks },
         credential: credential.hash(),
     });
     let executed = submission.submit(&http, command).await?;

@@ -2,19 +2,19 @@
 
 use crate::core::Core;
 use crate::http::{Caller, Http, Query, RawRequest, Result, Stopping, Versioned, Write, refused, submission};
-use api::{Code, NodeRow, NodeStreamQuery, OverlayReport};
 use axum::{
     extract::State,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use domain::{
+use holdfast_api::{Code, NodeRow, NodeStreamQuery, OverlayReport};
+use holdfast_domain::{
     Command, NodeHealth, State as Decided,
     overlay::{self, OverlayCommand},
 };
+use holdfast_types::{NodeId, limits};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{NodeId, limits};
 
 /// The error of a node whose announcement has to wait.
 const TOO_OFTEN: &str = "its key or endpoint changes too often, so peers learn of it late; pass a stable address with --advertise";

@@ -10,22 +10,22 @@ use crate::{
         refused, streams,
     },
 };
-use api::{Code, NodeStreamQuery};
 use axum::{
     extract::State,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use domain::{State as Decided, node_plans, plan, state::PlanOrigin};
-use std::time::Duration;
-use tokio::{sync::watch, time::Instant};
-use types::{
+use holdfast_api::{Code, NodeStreamQuery};
+use holdfast_domain::{State as Decided, node_plans, plan, state::PlanOrigin};
+use holdfast_types::{
     Generation, NodeId,
     history::Held,
     limits,
     plan::{EdgePlan, NodePlan, NodeRole},
 };
+use std::time::Duration;
+use tokio::{sync::watch, time::Instant};
 
 /// `GET /v1/node/agent-stream`
 pub(crate) async fn agent(

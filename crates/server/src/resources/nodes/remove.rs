@@ -10,14 +10,14 @@ use crate::{
     },
     resources::{instances, volumes::warnings},
 };
-use api::{ActRequest, Code, Override};
-use domain::{
+use holdfast_api::{ActRequest, Code, Override};
+use holdfast_domain::{
     Command, Content, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, State,
     plan::Observed,
     state::{Node, NodeState},
 };
+use holdfast_types::{NodeId, limits, plan::NodeRole};
 use std::collections::BTreeMap;
-use types::{NodeId, limits, plan::NodeRole};
 
 /// `POST /v1/nodes/{node}/disable`
 pub(crate) async fn disable(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {

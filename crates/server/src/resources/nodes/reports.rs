@@ -5,14 +5,14 @@ use crate::{
     http::{Caller, Http, RawRequest, Result, Versioned, refused, submission},
     resources::{cluster, nodes::plans},
 };
-use api::{Code, LeaseAnswer, ReportAnswer, ReportRequest};
 use axum::extract::State;
-use domain::{Command, InstanceCommand};
-use std::collections::BTreeMap;
-use types::{
+use holdfast_api::{Code, LeaseAnswer, ReportAnswer, ReportRequest};
+use holdfast_domain::{Command, InstanceCommand};
+use holdfast_types::{
     InstanceId, NodeId, limits,
     plan::{Change, Lease, NodeRole, Transition},
 };
+use std::collections::BTreeMap;
 
 /// `POST /v1/node/lease`: a heartbeat, kept in memory only.
 pub(crate) async fn lease(

@@ -3,14 +3,14 @@
 pub(crate) mod ports;
 
 use crate::http::{Read, Result};
-use api::{BackendRow, Page, RouteRow};
-use domain::{
+use holdfast_api::{BackendRow, Page, RouteRow};
+use holdfast_domain::{
     State,
     node_plans::edge_plan,
     plan::Observed,
     state::{Route, RouteState},
 };
-use types::{
+use holdfast_types::{
     OrgId, RouteId,
     plan::{EdgePlan, RouteMatch},
 };
@@ -59,7 +59,7 @@ pub(crate) fn row(
             .iter()
             .map(|found| BackendRow { instance: found.instance, address: found.address })
             .collect(),
-        why: domain::routes::ports::closed(state, observed, route),
-        warning: domain::routes::coalescing::warning(state, observed, route),
+        why: holdfast_domain::routes::ports::closed(state, observed, route),
+        warning: holdfast_domain::routes::coalescing::warning(state, observed, route),
     })
 }

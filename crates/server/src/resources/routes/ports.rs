@@ -1,10 +1,10 @@
 //! Ports in use, for commands that assign ports to routes.
 
 use crate::http::Http;
-use domain::{Ports, State, plan::Observed};
+use holdfast_domain::{Ports, State, plan::Observed};
+use holdfast_types::{limits, manifest::Manifest, plan::NodeRole};
 use std::sync::Arc;
 use tokio::time::Instant;
-use types::{limits, manifest::Manifest, plan::NodeRole};
 
 pub(crate) fn now(http: &Http) -> Ports {
     Ports::known(&http.core.state(), &http.core.heartbeats().snapshot())
@@ -35,8 +35,8 @@ pub(crate) async fn for_manifest(http: &Http, manifest: &Manifest) -> (Arc<State
 
 /// Whether a reachable edge has not reported since this server started.
 fn is_unheard(state: &State, observed: &Observed) -> bool {
-    let is_live = |node: &domain::state::Node| {
-        node.roles.contains(&NodeRole::Edge) && node.health == domain::NodeHealth::Reachable
+    let is_live = |node: &holdfast_domain::state::Node| {
+        node.roles.contains(&NodeRole::Edge) && node.health == holdfast_domain::NodeHealth::Reachable
     };
     let mut edges = state.nodes.iter().filter(|(_, node)| is_live(node));
     edges.any(|(id, _)| observed.nodes.get(id).is_none_or(|seen| seen.edge.is_none()))

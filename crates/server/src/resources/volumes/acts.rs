@@ -11,13 +11,13 @@ use crate::{
     http::{GuardedAction, Result, Shown, Write, bound, proof, refused, submission::would_be_refused},
     resources::nodes,
 };
-use api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
-use domain::{
+use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
+use holdfast_domain::{
     Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State,
     volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name},
 };
+use holdfast_types::{Timestamp, VolumeId, volume::Origin};
 use serde_json::json;
-use types::{Timestamp, VolumeId, volume::Origin};
 
 const HAS_ONE_WRITER: &str = "one_writer";
 const HAS_PROVEN_COPY: &str = "volume_has_proven_copy";

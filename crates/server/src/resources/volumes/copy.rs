@@ -1,4 +1,4 @@
-//! Copies into and out of volumes, relayed like logs: see [`api::copy`] for their frames.
+//! Copies into and out of volumes, relayed like logs: see [`holdfast_api::copy`] for their frames.
 //!
 //! ```text
 //!   client ─POST copy-out or copy-in─▶ ask n ──"copy" on the agent's stream──▶ agent
@@ -17,10 +17,6 @@ use crate::http::{
     log_relay::Ask,
     missing, refused, streams,
 };
-use api::{
-    Code, ServerAddress,
-    copy::{self, CopyAsk, CopyQuery, Direction, Frame},
-};
 use axum::{
     body::BodyDataStream,
     extract::{Request, State},
@@ -29,12 +25,16 @@ use axum::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream, stream::FuturesUnordered};
+use holdfast_api::{
+    Code, ServerAddress,
+    copy::{self, CopyAsk, CopyQuery, Direction, Frame},
+};
+use holdfast_types::{NodeId, limits};
 use std::convert::Infallible;
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use types::{NodeId, limits};
 
 /// The header with the number of an ask that one server has another pass on.
 const ASK: &str = "holdfast-ask";

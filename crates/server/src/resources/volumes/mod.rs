@@ -15,21 +15,21 @@ use super::{
     nodes,
 };
 use crate::http::{Caller, FromPath, Http, Order, PathParams, Read, Result, Write, missing, page, refused};
-use api::{
+use holdfast_api::{
     ApplyRequest, Code, Page, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow,
     VolumeTaskRequest, VolumesQuery,
 };
-use domain::{
+use holdfast_domain::{
     Command, State,
     state::Release,
     volumes::{Rooms, Volume, VolumeCommand},
 };
-use rows::Rows;
-use std::sync::Arc;
-use types::{
+use holdfast_types::{
     Name, OrgId, VolumeId,
     manifest::{self, Manifest},
 };
+use rows::Rows;
+use std::sync::Arc;
 
 /// A volume that a path names.
 pub(crate) struct VolumeRef {

@@ -5,11 +5,11 @@ use crate::{
     http::{Caller, Http, RawRequest, Read, Result, missing, refused, submission},
     resources::nodes::reports,
 };
-use api::{Code, NodeBackupStore, VolumeReports};
 use axum::{extract::State, http::StatusCode};
-use domain::{Command, volumes::VolumeCommand};
 use futures_util::future::join_all;
-use types::{limits, volume::DesiredVolume};
+use holdfast_api::{Code, NodeBackupStore, VolumeReports};
+use holdfast_domain::{Command, volumes::VolumeCommand};
+use holdfast_types::{limits, volume::DesiredVolume};
 
 /// `POST /v1/node/volumes`: durable when it is answered. A report that is refused does not hold up the others.
 pub(crate) async fn report(

@@ -1,8 +1,8 @@
 //! Volumes as users see them: their state, how full they are, and what is wrong with them.
 
-use api::{VolumeAttachment, VolumeProblem, VolumeRow, VolumeState, proven_copy};
-use domain::{Alert, NodeHealth, State, plan::Observed, volumes::Volume};
-use types::{
+use holdfast_api::{VolumeAttachment, VolumeProblem, VolumeRow, VolumeState, proven_copy};
+use holdfast_domain::{Alert, NodeHealth, State, plan::Observed, volumes::Volume};
+use holdfast_types::{
     DurationMs, EnvId, Name, NodeId, Timestamp, VolumeId, limits,
     volume::{Condition, DesiredVolume, Origin, Usage},
 };
@@ -211,7 +211,7 @@ fn full_at(usage: &Usage, now: Timestamp) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::ByteSize;
+    use holdfast_types::ByteSize;
 
     #[test]
     fn only_a_volume_that_grows_has_a_day_on_which_it_is_full() {

@@ -9,18 +9,18 @@ use crate::{
     resources::secrets::name_of,
     secret::Secret,
 };
-use api::{
+use axum::http::Uri;
+use holdfast_api::{
     BACKUP_STORE_VARIABLES, BackupStoreReplaceRequest, BackupStoreRequest, BackupStoreRow, Code, Override,
     Problem, SecretText,
 };
-use axum::http::Uri;
-use domain::{
+use holdfast_domain::{
     Command, State,
     volumes::{Volume, VolumeCommand},
 };
+use holdfast_types::{OrgId, limits, volume::BackupStore};
 use serde_json::json;
 use std::collections::BTreeMap;
-use types::{OrgId, limits, volume::BackupStore};
 
 const BACKUPS_STAY_READABLE: &str = "backups_stay_readable";
 /// The place that the secrets are sealed for.

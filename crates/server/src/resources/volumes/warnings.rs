@@ -2,8 +2,8 @@
 
 use super::rows::{handle, node_name};
 use crate::resources::apply::diff;
-use domain::{State, plan::Observed, state::Release};
-use types::{
+use holdfast_domain::{State, plan::Observed, state::Release};
+use holdfast_types::{
     EnvId, Name, NodeId, limits,
     manifest::{self, Manifest, Process},
     plan::PinnedImage,

@@ -1,19 +1,19 @@
 //! Changes of configuration: from a draft to a release, and everything that keeps them from it.
 
 use super::desk::{Desk, drafted, key, org, path, problem, reviewed, reviewed_by, set};
-use crate::world::{FOREIGN, World, name};
-use api::{
+use crate::http_api::world::{FOREIGN, World, name};
+use holdfast_api::{
     ActDone, ActRequest, ApproveRequest, AuditQuery, ChangeEdit, ChangeRow, ChangeStage, ChangesQuery, Code,
     CommentRequest, ConfirmedBy, DraftRequest, EditBody, PutBody, RejectRequest, ScheduleRequest,
     StagedPublishRequest, ValueRow, WithdrawRequest, WriteRequest, display, operation::PathParams, routes,
 };
-use domain::{Command, Role, UserCommand, config::Settings};
-use rt::Clock as _;
+use holdfast_domain::{Command, Role, UserCommand, config::Settings};
+use holdfast_rt::Clock as _;
+use holdfast_types::{ChangeId, DurationMs, ValueKind};
 use serde_json::json;
-use types::{ChangeId, DurationMs, ValueKind};
 
 /// Kinds of the events that a request caused.
-fn kinds(receipt: &api::Receipt) -> Vec<&str> {
+fn kinds(receipt: &holdfast_api::Receipt) -> Vec<&str> {
     receipt.events.iter().map(|event| event.kind.as_str()).collect()
 }
 
@@ -180,7 +180,7 @@ async fn a_moved_base_voids_approvals_and_is_shown_with_its_values() {
     assert!(view.steps.last().expect("a step").text.ends_with("moved a: approvals are void"));
     let [a, c] = &view.edits[..] else { panic!("{:?}", view.edits) };
     assert_eq!((&a.key, a.base_version, a.now_version), (&key("a"), 1, 2));
-    let text = |row: &Option<api::ValueRow>| row.as_ref().map(|row| row.value.clone());
+    let text = |row: &Option<holdfast_api::ValueRow>| row.as_ref().map(|row| row.value.clone());
     assert_eq!((text(&a.base), text(&a.now)), (Some(json!("one")), Some(json!("theirs"))));
     let PutBody::Set(proposed) = &a.proposed else { panic!("{a:?}") };
     assert_eq!((&proposed.value, proposed.kind), (&json!("mine"), Some(ValueKind::String)));
@@ -320,7 +320,7 @@ async fn changes_are_listed_newest_first_by_page_namespace_and_reviewer() {
     let nowhere = ChangesQuery { namespace: Some(path("nowhere")), ..every.clone() };
     assert_eq!(problem(asked(nowhere).await).code, Code::NotFound);
     let wrong = desk.world.bare("GET", "/v1/orgs/main/changes?cursor=x").bearer_auth("hf_vic");
-    assert_eq!(crate::world::problem(wrong).await.1.code, Code::InvalidRequest);
+    assert_eq!(crate::http_api::world::problem(wrong).await.1.code, Code::InvalidRequest);
     let foreign = desk.world.client(FOREIGN).change(&name("other"), all[0]).await;
     assert_eq!(problem(foreign).code, Code::NotFound, "a change of another org");
 }
@@ -336,7 +336,7 @@ async fn a_difference_larger_than_an_answer_comes_in_pieces() {
     let second = desk.submitted("cid", two("y")).await;
     let url = format!("/v1/orgs/main/changes/{second}");
     let piece = desk.world.bare("GET", &url).bearer_auth("hf_vic").send().await.expect("an answer");
-    let piece: api::ChangeView = piece.json().await.expect("a change");
+    let piece: holdfast_api::ChangeView = piece.json().await.expect("a change");
     assert_eq!((piece.edits.len(), piece.next), (1, Some(key("a"))));
     let whole = desk.as_("vic").change(&org(), second).await.expect("all of it");
     let keys: Vec<String> = whole.edits.iter().map(|edit| edit.key.to_string()).collect();
@@ -474,10 +474,10 @@ async fn the_audit_names_change_and_namespace_and_shows_no_value() {
     assert_eq!(problem(desk.publish("bob", change).await).code, Code::ApprovalsMissing);
     desk.approve("bob", change).await.expect("approved");
     desk.publish("bob", change).await.expect("published");
-    let page = desk.world.bare("GET", routes::AUDIT.path()).bearer_auth(crate::world::OWNER);
+    let page = desk.world.bare("GET", routes::AUDIT.path()).bearer_auth(crate::http_api::world::OWNER);
     let text = page.send().await.expect("an answer").text().await.expect("text");
     assert!(!text.contains(secret), "{text}");
-    let page: api::AuditPage = serde_json::from_str(&text).expect("a page");
+    let page: holdfast_api::AuditPage = serde_json::from_str(&text).expect("a page");
     let acts = page.rows.iter().filter(|row| {
         let is_act = |act: &String| act.contains("change.");
         row.act.as_ref().is_some_and(is_act) || row.request.path.contains("/changes")
@@ -498,7 +498,7 @@ async fn the_audit_names_change_and_namespace_and_shows_no_value() {
 async fn events_tell_of_short_values_and_of_the_size_of_long_ones() {
     let desk = Desk::new().await;
     let change = desk.submitted("cid", vec![set("long", "x".repeat(5000)), set("short", "y")]).await;
-    let query = api::EventsQuery { limit: Some(500), ..api::EventsQuery::default() };
+    let query = holdfast_api::EventsQuery { limit: Some(500), ..holdfast_api::EventsQuery::default() };
     let events = desk.as_("vic").read_with(routes::EVENTS, &[], &query).await.expect("a page").events;
     let of = |kind: &str| events.iter().find(|event| event.kind == kind).expect("an event").data.clone();
     let drafted = of("change.drafted");

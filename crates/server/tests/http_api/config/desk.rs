@@ -1,18 +1,18 @@
 //! People who write and review, each with a token of their own, and a namespace that asks for both.
 
-use crate::world::{ORG, World, name};
-use api::{
+use crate::http_api::world::{ORG, World, name};
+use holdfast_api::{
     ApproveRequest, Client, ClientError, DraftRequest, EditBody, Problem, PutBody, Receipt, ValueBody, routes,
 };
-use domain::{
+use holdfast_domain::{
     Actor, Command, NewToken, Role, TokenCommand, UserCommand,
     config::{ConfigCommand, Inherits, NamespaceChange, Reviewers, Settings},
     state::{Holder, Scope},
 };
 use holdfast_server::{Answer, Secret};
+use holdfast_types::{ChangeId, ConfigKey, Name, NamespacePath, PersonId};
 use serde_json::Value;
 use std::sync::Arc;
-use types::{ChangeId, ConfigKey, Name, NamespacePath, PersonId};
 
 pub const MAIN: &str = "main";
 
@@ -72,7 +72,7 @@ impl Desk {
 
     /// A server with an audit log, whose namespace `shop/prod` requires review by another user.
     pub async fn new() -> Self {
-        let desk = Self::over(World::audited(&rt::SimDisk::new(1)).await).await;
+        let desk = Self::over(World::audited(&holdfast_rt::SimDisk::new(1)).await).await;
         desk.namespace("shop", Settings::default()).await;
         desk.namespace("shop/prod", reviewed()).await;
         desk

@@ -9,14 +9,14 @@ mod rules;
 mod values;
 mod watch;
 
-use crate::world::{OWNER, World, name};
-use api::{
+use crate::http_api::world::{OWNER, World, name};
+use holdfast_api::{
     ClientError, EditBody, NamespaceRequest, NamespaceSettings, Problem, PutBody, Receipt, TokenRequest,
     TokenRole, ValueBody, WriteRequest, routes,
 };
+use holdfast_types::{ConfigKey, DurationMs, Name, NamespacePath};
 use reqwest::{RequestBuilder, Response};
 use serde_json::Value as Json;
-use types::{ConfigKey, DurationMs, Name, NamespacePath};
 
 pub fn path(text: &str) -> NamespacePath {
     text.parse().expect("a path")

@@ -1,14 +1,14 @@
 //! Namespaces and schemas: made, set by several at once, deleted with what they have.
 
 use super::{call, desk::Desk, key, main_org, make, path, refusal, set, text, token, write};
-use crate::world::{FOREIGN, VIEWER, World, problem};
-use api::{
+use crate::http_api::world::{FOREIGN, VIEWER, World, problem};
+use holdfast_api::{
     ActDone, ActRequest, Code, ConfirmedBy, NamespaceChange, NamespaceRequest, NamespaceSettings,
     ReviewersBody, SchemaRequest, SettingName, TokenRole, operation::PathParams, routes,
 };
-use rt::SimDisk;
+use holdfast_rt::SimDisk;
+use holdfast_types::limits;
 use serde_json::json;
-use types::limits;
 
 fn settings() -> NamespaceSettings {
     NamespaceSettings::default()
@@ -34,7 +34,7 @@ async fn a_namespace_says_what_it_has_and_what_holds_in_it() {
     assert_eq!((prod.effective.reviewers, prod.settings.reviewers), (Some(reviewers), None));
     let all = owner.rows(routes::NAMESPACES, &[&main_org()]).await.expect("namespaces");
     assert_eq!(all.iter().map(|row| row.path.to_string()).collect::<Vec<_>>(), ["shop", "shop/prod"]);
-    let first: api::Page<api::NamespaceRow> =
+    let first: holdfast_api::Page<holdfast_api::NamespaceRow> =
         serde_json::from_str(&text(call(&world, "GET", "?limit=1")).await).expect("a page");
     assert_eq!((first.rows.len(), first.next.as_deref()), (1, Some("shop")));
 }
@@ -228,8 +228,11 @@ async fn who_may_not_does_nothing_and_other_orgs_see_nothing() {
     make(&world, "shop", settings()).await;
     write(&world, "shop", vec![set("a", json!("1"))]).await.expect("written");
     let developer = world.client(&token(&world, TokenRole::Developer).await);
-    let edits =
-        api::WriteRequest { edits: vec![set("a", json!("2"))], note: String::new(), only_if: Vec::new() };
+    let edits = holdfast_api::WriteRequest {
+        edits: vec![set("a", json!("2"))],
+        note: String::new(),
+        only_if: Vec::new(),
+    };
     let (org, shop) = (main_org(), path("shop"));
     developer
         .write(routes::VALUES_WRITE, &[&org, &shop], world.id(), &edits)
@@ -244,16 +247,18 @@ async fn who_may_not_does_nothing_and_other_orgs_see_nothing() {
         Code::Forbidden
     );
     let seen = viewer
-        .read_with(routes::VALUE, &[&org, &shop, &key("a")], &api::ValueQuery::default())
+        .read_with(routes::VALUE, &[&org, &shop, &key("a")], &holdfast_api::ValueQuery::default())
         .await
         .expect("a value");
     assert_eq!(seen.value, json!("2"));
     let foreign = world.client(FOREIGN);
     let none = refusal(
-        foreign.read_with(routes::VALUE, &[&org, &shop, &key("a")], &api::ValueQuery::default()).await,
+        foreign
+            .read_with(routes::VALUE, &[&org, &shop, &key("a")], &holdfast_api::ValueQuery::default())
+            .await,
     );
     assert_eq!((none.code, none.detail.as_str()), (Code::NotFound, "org main does not exist"));
-    let other: types::Name = "other".parse().expect("a name");
+    let other: holdfast_types::Name = "other".parse().expect("a name");
     assert!(foreign.rows(routes::NAMESPACES, &[&other]).await.expect("its own").is_empty());
     assert_eq!(refusal(foreign.read(routes::NAMESPACE, &[&other, &shop]).await).code, Code::NotFound);
 }
@@ -275,8 +280,11 @@ async fn only_those_whom_a_namespace_names_write_in_it_and_below() {
     let row = desk.as_("vic").read(routes::NAMESPACE, &[&org, &prod]).await.expect("a namespace");
     assert_eq!((row.effective.writers, row.settings.writers), (writers, None));
 
-    let edits =
-        api::WriteRequest { edits: vec![set("a", json!("1"))], note: String::new(), only_if: Vec::new() };
+    let edits = holdfast_api::WriteRequest {
+        edits: vec![set("a", json!("1"))],
+        note: String::new(),
+        only_if: Vec::new(),
+    };
     let refused =
         refusal(desk.as_("cid").write(routes::VALUES_WRITE, &[&org, &shop], world.id(), &edits).await);
     assert_eq!(refused.code, Code::NotAWriter);
@@ -289,7 +297,7 @@ async fn only_those_whom_a_namespace_names_write_in_it_and_below() {
         .write(routes::VALUES_WRITE, &[&org, &shop], world.id(), &edits)
         .await
         .expect("ann is named");
-    let draft = api::DraftRequest { title: "mine".into(), edits: vec![set("a", json!("2"))] };
+    let draft = holdfast_api::DraftRequest { title: "mine".into(), edits: vec![set("a", json!("2"))] };
     let refused = refusal(desk.as_("cid").write(routes::DRAFT, &[&org, &prod], world.id(), &draft).await);
     assert_eq!(refused.code, Code::NotAWriter, "{refused:?}");
     say(settings(), vec![SettingName::Writers]).await;

@@ -2,17 +2,17 @@
 //! user cannot take a step.
 
 use super::desk::{Desk, org, path, reviewed, set};
-use crate::{
+use crate::http_api::{
     web::{Visitor, hidden},
     world::World,
 };
-use api::{
+use holdfast_api::{
     ClientWord, EditBody, OpenStepRow, PutBody, StagedWriteRequest, ValuesQuery, WriteRequest,
     operation::PathParams, routes,
 };
-use domain::config::Settings;
+use holdfast_domain::config::Settings;
+use holdfast_types::ChangeId;
 use reqwest::StatusCode;
-use types::ChangeId;
 
 /// Why a user cannot take each step of a change.
 async fn steps(desk: &Desk, called: &str, change: ChangeId) -> Vec<(String, Option<String>)> {
@@ -124,7 +124,7 @@ async fn a_change_goes_from_one_members_forms_to_anothers_and_is_published() {
     assert_eq!(status, StatusCode::OK, "{text}");
     let rows = desk
         .as_("ann")
-        .rows_with(routes::CHANGES, &[&org()], &api::ChangesQuery::default())
+        .rows_with(routes::CHANGES, &[&org()], &holdfast_api::ChangesQuery::default())
         .await
         .expect("changes");
     let (change, id) = (format!("/changes/{}", rows[0].id), rows[0].id.to_string());

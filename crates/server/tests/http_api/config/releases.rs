@@ -1,13 +1,13 @@
 //! What a namespace was, and the way back.
 
 use super::{call, key, main_org, make, path, refusal, set, text, write};
-use crate::world::{World, problem};
-use api::{
+use crate::http_api::world::{World, problem};
+use holdfast_api::{
     Code, CompareQuery, ConfigRollbackRequest, EditBody, NamespaceChange, NamespaceSettings, PutBody,
     RolloutAct, RolloutRequest, StagedWriteRequest, StagesRequest, ValueQuery, ValuesQuery, routes,
 };
+use holdfast_types::Stages;
 use serde_json::json;
-use types::Stages;
 
 /// Three releases: `a` and `b`; another `a`; no `b`, and `c`.
 async fn three(world: &World) {
@@ -88,7 +88,7 @@ async fn every_release_and_version_can_be_read_and_compared() {
     assert_eq!((status, none.detail.as_str()), (404, "release 9 of shop does not exist"));
     let query = CompareQuery { from: Some(1), ..CompareQuery::default() };
     let compared = owner.rows_with(routes::COMPARE, &[&org, &shop], &query).await.expect("a difference");
-    let value = |row: &Option<api::ValueRow>| row.as_ref().map(|row| row.value.clone());
+    let value = |row: &Option<holdfast_api::ValueRow>| row.as_ref().map(|row| row.value.clone());
     let compared: Vec<_> =
         compared.iter().map(|row| (row.key.to_string(), value(&row.before), value(&row.after))).collect();
     assert_eq!(

@@ -1,9 +1,9 @@
 //! The rules of a namespace on the web page: whose they are, changed by a form, and a schema that is explained first.
 
 use super::desk::{Desk, org, path, set};
-use crate::web::{Visitor, hidden};
-use api::{WriteRequest, operation::PathParams, routes};
-use domain::config::Settings;
+use crate::http_api::web::{Visitor, hidden};
+use holdfast_api::{WriteRequest, operation::PathParams, routes};
+use holdfast_domain::config::Settings;
 use reqwest::StatusCode;
 
 #[tokio::test]

@@ -1,18 +1,18 @@
 //! Values: written together or one by one, compared when it is decided, read in every form.
 
 use super::{call, good, key, main_org, make, path, refusal, set, text, write};
-use crate::world::{OWNER, World, problem};
-use api::{
+use crate::http_api::world::{OWNER, World, problem};
+use holdfast_api::{
     Client, Code, EditBody, ExplainQuery, LayerSays, NamespaceSettings, Outcome, PutBody, SearchQuery,
     StagedWriteRequest, ValueBody, ValueQuery, ValuesQuery, local_socket, operation::PathParams, routes,
 };
+use holdfast_types::{ValueKind, limits};
 use serde_json::json;
 use std::collections::BTreeSet;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream, UnixListener},
 };
-use types::{ValueKind, limits};
 
 async fn shop(world: &World) {
     make(world, "shop", NamespaceSettings::default()).await;
@@ -254,13 +254,14 @@ async fn a_search_through_much_goes_on_page_by_page_and_finds_what_is_last() {
     }
     write(&world, "shop", vec![set("last", json!("needle"))]).await.expect("written");
     let page = text(call(&world, "GET", "/shop/values?search=needle")).await;
-    let page: api::Page<api::ValueRow> = serde_json::from_str(&page).expect("a page");
+    let page: holdfast_api::Page<holdfast_api::ValueRow> = serde_json::from_str(&page).expect("a page");
     assert!(page.rows.is_empty() && page.next.is_some(), "{page:?}");
     let query = ValuesQuery { search: Some("needle".into()), ..ValuesQuery::default() };
     let found = world.owner().values(&[&main_org(), &path("shop")], &query).await.expect("values");
     assert_eq!(found.len(), 1);
     let everywhere = world.bare("GET", "/v1/orgs/main/values?search=needle").bearer_auth(OWNER);
-    let page: api::Page<api::ValueRow> = serde_json::from_str(&text(everywhere).await).expect("a page");
+    let page: holdfast_api::Page<holdfast_api::ValueRow> =
+        serde_json::from_str(&text(everywhere).await).expect("a page");
     assert!(page.rows.is_empty() && page.next.is_some(), "{page:?}");
     let query = SearchQuery { search: Some("needle".into()), ..SearchQuery::default() };
     assert_eq!(
@@ -321,9 +322,10 @@ async fn a_write_sent_again_has_its_receipt_and_runs_once() {
     shop(&world).await;
     let id = world.id().to_string();
     let put = || {
-        let request =
-            world.bare("PUT", "/v1/orgs/main/config/shop/values/a").bearer_auth(crate::world::OWNER);
-        request.header(api::routes::IDEMPOTENCY_KEY, &id).header("content-type", "text/plain")
+        let request = world
+            .bare("PUT", "/v1/orgs/main/config/shop/values/a")
+            .bearer_auth(crate::http_api::world::OWNER);
+        request.header(holdfast_api::routes::IDEMPOTENCY_KEY, &id).header("content-type", "text/plain")
     };
     let first = text(put().body("{1")).await;
     assert_eq!(text(put().body("{1")).await, first);

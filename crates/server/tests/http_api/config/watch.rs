@@ -1,21 +1,21 @@
 //! Watches: every change once and in order, wherever a reader resumes, and no reader blocks another.
 
-use crate::world::*;
-use api::{
+use crate::http_api::world::*;
+use futures_util::{StreamExt, stream::BoxStream};
+use holdfast_api::{
     Code, ConfigNews, ConfigNewsPage, RolloutAct, RolloutRequest, SseMessage, SseParser, StagedWriteRequest,
     WatchQuery, operation::PathParams, routes,
 };
-use domain::{
+use holdfast_domain::{
     Actor, Command,
     config::{ConfigCommand, Edit, Inherits, NamespaceChange, Put, Value},
 };
-use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_server::{Answer, Options};
-use std::{sync::Arc, time::Duration};
-use types::{
+use holdfast_types::{
     EventId, Generation, NamespaceId, NamespacePath, Timestamp, TokenId, ValueKind, limits,
     plan::{Change, NodeRole, Transition},
 };
+use std::{sync::Arc, time::Duration};
 
 const SHOP: &str = "/v1/orgs/main/config/shop/watch";
 
@@ -92,7 +92,7 @@ impl Reader {
 
 fn short(news: &ConfigNews) -> Vec<String> {
     let whole = news.whole.then(|| "whole".to_owned());
-    let value = |row: &api::ValueRow| {
+    let value = |row: &holdfast_api::ValueRow| {
         let value = row.value.as_str().map_or_else(|| row.value.to_string(), str::to_owned);
         format!("{}={value} of {}", row.key, row.from)
     };
@@ -284,7 +284,7 @@ async fn a_deleted_namespace_ends_its_watches_and_one_made_anew_is_another() {
     let (id, _) = reader.news().await;
     write(&world, shop, &[("a", Put::Delete)]).await;
     assert_eq!(reader.told().await, ["-a"]);
-    let shown = domain::Content::of_namespace(&world.core.state(), shop);
+    let shown = holdfast_domain::Content::of_namespace(&world.core.state(), shop);
     submit(&world, ConfigCommand::DeleteNamespace { namespace: shop, shown, confirmed: None }).await;
     let last = reader.message().await.expect("a last message");
     assert_eq!(last.event, "deleted");
@@ -302,11 +302,11 @@ async fn a_deleted_namespace_ends_its_watches_and_one_made_anew_is_another() {
 async fn nothing_is_told_to_a_token_that_was_revoked() {
     let world = World::start().await;
     let shop = namespace(&world, "shop", Inherits::Front).await;
-    let request = api::TokenRequest {
+    let request = holdfast_api::TokenRequest {
         name: name("reader"),
-        role: api::TokenRole::Viewer,
+        role: holdfast_api::TokenRole::Viewer,
         org: None,
-        expires_in: types::DurationMs::from_secs(3600),
+        expires_in: holdfast_types::DurationMs::from_secs(3600),
         scopes: None,
     };
     let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
@@ -459,7 +459,7 @@ async fn a_node_watches_what_its_instances_name_for_as_long_as_they_are_there() 
     let shop = namespace(&world, "shop", Inherits::Front).await;
     namespace(&world, "other", Inherits::Front).await;
     write(&world, shop, &[("a", text("1"))]).await;
-    let mut request = crate::world::shop("registry.test/shop:1");
+    let mut request = crate::http_api::world::shop("registry.test/shop:1");
     request.manifest.config.namespaces = vec!["shop".parse().expect("a path")];
     world.owner().write(routes::APPLY, &[&name("main")], world.id(), &request).await.expect("applied");
     let page = async |secret: &str, path: &str| {

@@ -13,7 +13,8 @@ use crate::{
         read_to_limit,
     },
 };
-use api::{Code, ValueBody, display::Side};
+use holdfast_api::{Code, ValueBody, display::Side};
+use holdfast_types::{ConfigKey, Name, ValueKind, limits};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -22,7 +23,6 @@ use std::{
     ops::Bound,
     path::{Path, PathBuf},
 };
-use types::{ConfigKey, Name, ValueKind, limits};
 
 const ABOUT: &str = "@about.json";
 const ITSELF: &str = "@value";
@@ -187,7 +187,7 @@ impl Reading<'_> {
             let at = self.dir.join(&text).display().to_string();
             let text = if name == ITSELF { front } else { &text };
             let key: Result<ConfigKey, _> =
-                text.parse().map_err(|error: types::ParseError| error.to_string());
+                text.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
             let annotations = key.as_ref().ok().and_then(|key| self.about.values.get(key));
             let bytes = file.and_then(|file| {
                 read_to_limit(file, limits::CONFIG_VALUE as u64).map_err(|error| error.to_string())

@@ -2,12 +2,12 @@
 
 use super::{Source, Values, kind};
 use crate::commands::config::value;
-use api::{ValueBody, display, exact_json};
-use client::form::Keys;
-use formats::{Annotated, Fault, Fields, Format, is_annotated};
+use holdfast_api::{ValueBody, display, exact_json};
+use holdfast_client::form::Keys;
+use holdfast_formats::{Annotated, Fault, Fields, Format, is_annotated};
+use holdfast_types::{ConfigKey, ValueKind};
 use serde_json::Value as Json;
 use std::iter::successors;
-use types::{ConfigKey, ValueKind};
 
 /// The values for a document.
 pub fn fields(values: &Values) -> Fields {
@@ -24,7 +24,7 @@ pub fn fields(values: &Values) -> Fields {
 /// # Errors
 /// It is invalid, or has a duplicate key.
 pub fn read(format: Format, text: &str, keys: Keys) -> Result<Source, Fault> {
-    let read = formats::read(format, text)?;
+    let read = holdfast_formats::read(format, text)?;
     let (mut source, mut rest) = (Source::default(), Vec::from_iter(read.fields));
     while let Some((name, value)) = rest.pop() {
         match value {
@@ -65,7 +65,7 @@ fn body(value: Json) -> Result<ValueBody, String> {
         return Err(exact_json::LOST.to_owned());
     }
     let Annotated { kind: given, value, description, tags } = Annotated::read(value)?;
-    let kind = given.unwrap_or_else(|| formats::kind(&value));
+    let kind = given.unwrap_or_else(|| holdfast_formats::kind(&value));
     let bytes = match (kind, &value) {
         (ValueKind::Binary, value) => display::decoded(value).ok_or("it is not base64")?,
         (ValueKind::Json, value) => value.to_string().into_bytes(),
@@ -119,12 +119,12 @@ mod tests {
                 let mut values = values.clone();
                 // TOML has no `null`.
                 values.retain(|_, body| format != Format::Toml || !body.value.to_string().contains("null,"));
-                let text = formats::write(format, &fields(&values)).expect("it holds them").text;
+                let text = holdfast_formats::write(format, &fields(&values)).expect("it holds them").text;
                 let read = all(format, &text, Keys::Whole).expect("its own document");
                 assert_eq!(samples::complete(&read), samples::complete(&values), "{text}");
             }
         }
-        let text = formats::write(Format::Yaml, &fields(&samples::values())).expect("YAML").text;
+        let text = holdfast_formats::write(Format::Yaml, &fields(&samples::values())).expect("YAML").text;
         assert!(text.contains("\nb.d: -1.5\n"), "what is plain stands as itself: {text}");
     }
 

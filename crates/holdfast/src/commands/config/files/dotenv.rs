@@ -3,12 +3,12 @@
 
 use super::{Source, Values, Written, kind};
 use crate::commands::config::value::detect_kind;
-use api::shell::variable;
-use formats::{Fault, Format, Unwritable, dotenv};
-use types::ValueKind;
+use holdfast_api::shell::variable;
+use holdfast_formats::{Fault, Format, Unwritable, dotenv};
+use holdfast_types::ValueKind;
 
 pub fn write(values: &Values) -> Result<Written, Unwritable> {
-    let (mut fields, mut lost) = (formats::Fields::new(), Vec::new());
+    let (mut fields, mut lost) = (holdfast_formats::Fields::new(), Vec::new());
     let (mut renamed, mut unannotated) = (0, 0);
     for (key, value) in values {
         match kind(value) {
@@ -26,7 +26,7 @@ pub fn write(values: &Values) -> Result<Written, Unwritable> {
         unannotated += usize::from(has_notes);
         fields.insert(key.to_string(), dotenv::value(kind(value), &value.value));
     }
-    let written = formats::write(Format::Env, &fields)?;
+    let written = holdfast_formats::write(Format::Env, &fields)?;
     lost.extend(written.lost());
     lost.extend((renamed > 0).then(|| format!("{renamed} keys are renamed, as db/pool to DB_POOL")));
     lost.extend(
@@ -50,7 +50,7 @@ pub fn read(text: &str) -> Result<Source, Fault> {
             source.notes.push(format!("line {line}: ${{…}} in {name} is not expanded"));
         }
         let line = if found.quote.is_none() { found.line } else { 0 };
-        let key = found.name.parse().map_err(|error: types::ParseError| error.to_string());
+        let key = found.name.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
         source.add_text(&found.name, key, (kind, found.text.as_bytes()), line);
     }
     Ok(source)

@@ -11,15 +11,15 @@ mod round_trips;
 
 use super::{edits, value};
 use crate::failure::Failure;
-use api::{Code, Problem, ValueBody};
 use clap::ValueEnum;
-use client::form::Keys;
-use formats::{Respelled, without_line_end};
+use holdfast_api::{Code, Problem, ValueBody};
+use holdfast_client::form::Keys;
+use holdfast_formats::{Respelled, without_line_end};
+use holdfast_types::{ConfigKey, ValueKind, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
 };
-use types::{ConfigKey, ValueKind, limits};
 
 pub use directory::write as write_folder;
 
@@ -66,7 +66,7 @@ pub fn respelled_note(key: &str, each: &Respelled) -> String {
     format!(
         "{place}{key}: {} is a {} and becomes {}; quote it to keep its spelling",
         each.spelled,
-        formats::kind(&each.value),
+        holdfast_formats::kind(&each.value),
         each.value
     )
 }
@@ -188,11 +188,11 @@ pub fn read(place: &Path, format: Option<Format>, keys: Keys) -> Result<Source, 
 }
 
 /// The format of a document; none for directories and dotenv files.
-fn document_of(format: Format) -> Option<formats::Format> {
+fn document_of(format: Format) -> Option<holdfast_formats::Format> {
     match format {
-        Format::Json => Some(formats::Format::Json),
-        Format::Yaml => Some(formats::Format::Yaml),
-        Format::Toml => Some(formats::Format::Toml),
+        Format::Json => Some(holdfast_formats::Format::Json),
+        Format::Yaml => Some(holdfast_formats::Format::Yaml),
+        Format::Toml => Some(holdfast_formats::Format::Toml),
         Format::Dotenv | Format::Dir => None,
     }
 }
@@ -211,10 +211,10 @@ pub struct Written {
 /// # Errors
 /// The format cannot represent them.
 pub fn write(values: &Values, format: Format) -> Result<Written, Failure> {
-    let unfit = |why: formats::Unwritable| Failure::usage(why.to_string(), "--format json or yaml");
+    let unfit = |why: holdfast_formats::Unwritable| Failure::usage(why.to_string(), "--format json or yaml");
     match (document_of(format), format) {
         (Some(format), _) => {
-            let written = formats::write(format, &document::fields(values)).map_err(unfit)?;
+            let written = holdfast_formats::write(format, &document::fields(values)).map_err(unfit)?;
             Ok(Written { bytes: written.text.into_bytes(), lost: Vec::new() })
         }
         (None, Format::Dir) => {
@@ -226,7 +226,7 @@ pub fn write(values: &Values, format: Format) -> Result<Written, Failure> {
 
 /// The type of a value.
 pub fn kind(body: &ValueBody) -> ValueKind {
-    body.kind.unwrap_or_else(|| formats::kind(&body.value))
+    body.kind.unwrap_or_else(|| holdfast_formats::kind(&body.value))
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::commands::config::import::map_variables;
-use api::{ValueRow, display::Side};
-use client::{Client, Platform, Settings, form};
-use formats::{Annotated, without_line_end};
+use holdfast_api::{ValueRow, display::Side};
+use holdfast_client::{Client, Platform, Settings, form};
+use holdfast_formats::{Annotated, without_line_end};
+use holdfast_types::EventId;
 use serde_json::Value as Json;
 use std::{collections::BTreeMap, path::Path, sync::Arc};
-use types::EventId;
 
 /// The same ones that real parsers are given.
 const VALUES: &str = include_str!("../../../../../formats/tests/values.json");
@@ -15,7 +15,7 @@ const VALUES: &str = include_str!("../../../../../formats/tests/values.json");
 fn values() -> Values {
     let values: Vec<Json> = serde_json::from_str(VALUES).expect("JSON");
     let one = |(value, nth): (Json, usize)| {
-        let kind = Some(formats::kind(&value));
+        let kind = Some(holdfast_formats::kind(&value));
         let body = ValueBody { kind, value, description: Some(String::new()), tags: Some(Vec::new()) };
         (format!("group.{}/v{nth}", nth % 7).parse().expect("a key"), body)
     };
@@ -39,9 +39,9 @@ fn rows(values: &Values) -> Vec<ValueRow> {
     values.iter().map(row).collect()
 }
 
-fn document(values: &Values) -> client::Document {
+fn document(values: &Values) -> holdfast_client::Document {
     let values = rows(values).into_iter().map(|row| (row.key.clone(), Arc::new(row))).collect();
-    client::Document { values, ..client::Document::default() }
+    holdfast_client::Document { values, ..holdfast_client::Document::default() }
 }
 
 type Meant = BTreeMap<String, (ValueKind, Json)>;
@@ -85,9 +85,9 @@ fn a_value_means_the_same_in_whatever_way_it_goes_out_and_comes_in() {
     let (all, dir) = (values(), tempfile::tempdir().expect("a directory"));
     assert!(all.len() >= 100);
     for (name, format, written) in [
-        ("a.json", Format::Json, formats::Format::Json),
-        ("a.yaml", Format::Yaml, formats::Format::Yaml),
-        ("a.toml", Format::Toml, formats::Format::Toml),
+        ("a.json", Format::Json, holdfast_formats::Format::Json),
+        ("a.yaml", Format::Yaml, holdfast_formats::Format::Yaml),
+        ("a.toml", Format::Toml, holdfast_formats::Format::Toml),
     ] {
         let mut values = all.clone();
         // TOML has no `null`, and no whole number above 63 bits.
@@ -126,21 +126,22 @@ fn a_value_means_the_same_in_whatever_way_it_goes_out_and_comes_in() {
 fn a_variable_is_the_value_that_it_came_from() {
     let (mut all, dir) = (values(), tempfile::tempdir().expect("a directory"));
     let exported = write(&all, Format::Dotenv).expect("it holds them").bytes;
-    let rendered = form::write(&document(&all), formats::Format::Env, Keys::Whole).expect("it holds them");
+    let rendered =
+        form::write(&document(&all), holdfast_formats::Format::Env, Keys::Whole).expect("it holds them");
     assert_eq!(exported, rendered.text.as_bytes());
     let path = dir.path().join("a.env");
     std::fs::write(&path, exported).expect("written");
     let source = map_variables(read(&path, None, Keys::Whole).expect("lines"), &rows(&all));
     let variables = form::variables(&document(&all)).expect("variables");
     for (key, body) in &all {
-        let given = variables[&api::shell::variable(key.as_str())].as_bytes();
+        let given = variables[&holdfast_api::shell::variable(key.as_str())].as_bytes();
         assert_eq!(given, &*Side::from(body).bytes(), "exec: {key}");
     }
     assert!(
         !rendered.left_out.is_empty() && all.keys().all(|key| source.has(key)),
         "--delete would take it away"
     );
-    all.retain(|key, _| !rendered.left_out.contains(&api::shell::variable(key.as_str())));
+    all.retain(|key, _| !rendered.left_out.contains(&holdfast_api::shell::variable(key.as_str())));
     same("dotenv, import", &of(&source.values), &of(&all));
     // A single line is read without its line end.
     all.retain(|_, body| match &body.value {

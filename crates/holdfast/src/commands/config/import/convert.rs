@@ -5,15 +5,15 @@ use crate::commands::config::{
     files::{self, Rejected, Source},
     value,
 };
-use api::{
+use holdfast_api::{
     ValueBody, ValueRow,
     display::{self, Side},
     shell::variable,
 };
-use formats::Respelled;
+use holdfast_formats::Respelled;
+use holdfast_types::{ConfigKey, ValueKind};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
-use types::{ConfigKey, ValueKind};
 
 /// Maps names of variables to the keys of the namespace, and converts the values to their types. If several keys have the
 /// same variable, the one with exactly that name is used; without one the variable is rejected. The others are unchanged.
@@ -98,7 +98,7 @@ pub fn keep_types(source: &mut Source, rows: &[ValueRow], rules: Option<&Rules>)
             let mut body = body.clone();
             let used = restore_types(&mut body.value, before, all);
             if body.value.is_number() || body.value.is_boolean() {
-                body.kind = Some(formats::kind(&body.value));
+                body.kind = Some(holdfast_formats::kind(&body.value));
             }
             (body, used)
         };
@@ -119,7 +119,9 @@ fn restore_types<'r>(value: &mut Json, before: Option<&Json>, all: &'r [Respelle
         Json::String(text) => {
             let is_wanted = |each: &&Respelled| {
                 each.spelled == *text
-                    && before.is_none_or(|before| formats::kind(before) == formats::kind(&each.value))
+                    && before.is_none_or(|before| {
+                        holdfast_formats::kind(before) == holdfast_formats::kind(&each.value)
+                    })
             };
             let found = all.iter().find(is_wanted);
             found.into_iter().inspect(|each| *value = each.value.clone()).collect()

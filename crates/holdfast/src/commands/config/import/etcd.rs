@@ -5,13 +5,13 @@
 
 use crate::commands::config::files::Source;
 use crate::{failure::Failure, roles::process::whole};
-use api::Code;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::StreamExt as _;
+use holdfast_api::Code;
+use holdfast_types::{ConfigKey, limits};
 use reqwest::{Certificate, ClientBuilder, Identity};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value as Json, json};
-use types::{ConfigKey, limits};
 
 /// The used part of an answer to `POST /v3/kv/range`, in which 64-bit numbers are strings.
 #[derive(Deserialize)]
@@ -114,7 +114,7 @@ fn strip_prefix(key: &[u8], prefix: &str) -> Result<ConfigKey, String> {
     if rest.is_empty() {
         return Err("it is empty without the prefix".to_owned());
     }
-    rest.parse().map_err(|error: types::ParseError| error.to_string())
+    rest.parse().map_err(|error: holdfast_types::ParseError| error.to_string())
 }
 
 /// A request has failed.

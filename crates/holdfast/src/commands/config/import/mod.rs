@@ -17,18 +17,18 @@ use self::{
 };
 use super::files::{self, Format, Rejected, Source};
 use crate::{args::YesArgs, commands::apply::confirm, context::Context, failure::Failure, output};
-use api::{
+use clap::Args;
+use holdfast_api::{
     ByWhom, ChangeRow, ChangeStage, ChangesQuery, Code, EditBody, PutBody, Receipt, ValueRow, ValuesQuery,
     Whoami,
     display::{self, Side},
     operation::PathParams,
     routes,
 };
-use clap::Args;
-use client::form::Keys;
+use holdfast_client::form::Keys;
+use holdfast_types::{ChangeId, ConfigKey, NamespacePath, PersonId, ValueKind};
 use serde::{Serialize, Serializer};
 use std::{collections::BTreeMap, path::PathBuf};
-use types::{ChangeId, ConfigKey, NamespacePath, PersonId, ValueKind};
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {

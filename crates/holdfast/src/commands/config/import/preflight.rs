@@ -7,10 +7,12 @@ use crate::commands::config::{
     write::raise_limits,
 };
 use crate::{context::Context, failure::Failure};
-use api::{Code, NamespaceSettings, PutBody, SchemaAnswer, ValueBody, ValueRow, display::Side, routes};
-use domain::config::{Schema, Value};
+use holdfast_api::{
+    Code, NamespaceSettings, PutBody, SchemaAnswer, ValueBody, ValueRow, display::Side, routes,
+};
+use holdfast_domain::config::{Schema, Value};
+use holdfast_types::{ConfigKey, NamespacePath};
 use std::sync::Arc;
-use types::{ConfigKey, NamespacePath};
 
 /// The schema of a namespace.
 pub struct Rules {
@@ -128,7 +130,7 @@ pub async fn require_no_stages(context: &Context, namespace: &NamespacePath) -> 
 mod tests {
     use super::*;
     use crate::commands::config::value::{body, detect_kind};
-    use api::EditBody;
+    use holdfast_api::EditBody;
 
     fn step(key: &str, put: PutBody) -> Step {
         Step::new(EditBody { key: key.parse().expect("a key"), put, expect: None }, Vec::new())
@@ -160,7 +162,7 @@ mod tests {
         let own = [("a", 1), ("b", 1)].map(|(key, size)| (key.parse().expect("a key"), size));
         let (first, second) = ([set("a", "22"), set("c", "3")], [step("b", PutBody::Inherit)]);
         let may = |entries, bytes: u64| {
-            let bytes = Some(types::ByteSize::from_bytes(bytes));
+            let bytes = Some(holdfast_types::ByteSize::from_bytes(bytes));
             let settings =
                 NamespaceSettings { entries: Some(entries), bytes, ..NamespaceSettings::default() };
             check_limits((&namespace, &settings), &own, &[&first, &second]).map_err(|failure| failure.exit)

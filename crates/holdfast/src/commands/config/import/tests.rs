@@ -1,8 +1,8 @@
 use super::{convert::*, *};
 use crate::commands::config::value;
-use api::{ValueBody, WriteRequest};
+use holdfast_api::{ValueBody, WriteRequest};
+use holdfast_types::{EventId, limits};
 use serde_json::json;
-use types::{EventId, limits};
 
 fn body(text: &str) -> ValueBody {
     value::body(value::detect_kind(text.as_bytes()), text.as_bytes()).expect("a value")

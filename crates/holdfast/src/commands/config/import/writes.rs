@@ -7,12 +7,12 @@ use crate::{
     failure::Failure,
     output,
 };
-use api::{
+use holdfast_api::{
     Code, DraftRequest, EditBody, PutBody, Receipt, WriteRequest, display::Side, operation::PathParams,
     routes,
 };
+use holdfast_types::{ChangeId, NamespacePath, limits};
 use serde::Serialize;
-use types::{ChangeId, NamespacePath, limits};
 
 /// Bytes of a write besides its edits and its note.
 const OVERHEAD: usize = 128;

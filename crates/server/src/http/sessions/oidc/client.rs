@@ -11,17 +11,17 @@ use crate::{
     http::Shared,
     http::sessions::{devices::Device, providers::Provider},
 };
-use api::{Code, Problem};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use egress::Policy;
 use form_urlencoded::{Serializer, byte_serialize};
+use holdfast_api::{Code, Problem};
+use holdfast_egress::Policy;
+use holdfast_types::{Timestamp, limits};
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use types::{Timestamp, limits};
 
 /// One provider and its cached metadata.
 pub(crate) struct Client {

@@ -4,12 +4,12 @@
 //! that a compromised provider cannot reach the internal network. Redirects, retries and proxies are not used.
 
 use crate::http::sessions::providers::is_loopback;
-use egress::{Client, Policy, Refused, whole};
+use holdfast_egress::{Client, Policy, Refused, whole};
+use holdfast_types::limits;
 use reqwest::{
     Method, RequestBuilder, StatusCode, Url,
     header::{ACCEPT, CONTENT_TYPE},
 };
-use types::limits;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -23,14 +23,14 @@ use crate::{
     http::{ApiError, Http, Result, layers::audit::kind, missing},
     secret::Secret,
 };
-use api::{AuditRequest, Code, Outcome, Problem};
 use axum::http::{Extensions, HeaderMap, HeaderValue};
 use client::Client;
-use domain::{Actor, state::Identity};
-use egress::Policy;
+use holdfast_api::{AuditRequest, Code, Outcome, Problem};
+use holdfast_domain::{Actor, state::Identity};
+use holdfast_egress::Policy;
+use holdfast_types::{DurationMs, Name, PersonId, cookie, limits};
 use pending::{Pending, PendingLogin};
 use std::net::IpAddr;
-use types::{DurationMs, Name, PersonId, cookie, limits};
 
 /// Binds a login to its browser. `Lax`: the provider redirects the browser back to this site.
 const COOKIE: CookieName = CookieName { name: cookie::LOGIN, same_site: "Lax" };

@@ -8,11 +8,11 @@ use crate::{
     http::sessions::{self, devices::Device},
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use holdfast_types::{Name, Timestamp, limits};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, sync::OnceLock};
-use types::{Name, Timestamp, limits};
 
 /// A login in progress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub(crate) struct Pending {
 
 impl Pending {
     /// The value for the browser's cookie.
-    pub(crate) fn seal(&self, random: &dyn rt::Random, state: &str, login: &PendingLogin) -> String {
+    pub(crate) fn seal(&self, random: &dyn holdfast_rt::Random, state: &str, login: &PendingLogin) -> String {
         let key = self.key.get_or_init(|| DataKey::fresh(random));
         let plain = serde_json::to_string(login).expect("it is plain data");
         BASE64_URL_SAFE_NO_PAD.encode(key.seal(random, &AssociatedData::Login { state }, &plain).as_bytes())
@@ -89,14 +89,14 @@ mod tests {
     fn begin(pending: &Pending, state: &str) -> String {
         let login = PendingLogin {
             provider: "corp".parse().expect("a name"),
-            device: Some(Device::new(types::PersonId::from_u128(u128::MAX), u128::MAX)),
+            device: Some(Device::new(holdfast_types::PersonId::from_u128(u128::MAX), u128::MAX)),
             previous: Some([7; 32]),
             nonce: "n".into(),
             verifier: "v".into(),
             to: "/".into(),
             begun: NOW,
         };
-        pending.seal(&rt::OsRandom, state, &login)
+        pending.seal(&holdfast_rt::OsRandom, state, &login)
     }
 
     #[test]

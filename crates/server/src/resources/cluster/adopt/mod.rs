@@ -12,16 +12,16 @@ use crate::{
     },
     resources::nodes::foreign_nodes::{self, Apart},
 };
-use api::{ActDone, ApartRow, ClusterActRequest, Code};
 use axum::{extract::State, response::Response};
-use domain::{
+use holdfast_api::{ActDone, ApartRow, ClusterActRequest, Code};
+use holdfast_domain::{
     ClusterCommand, Command, State as Decided,
     state::{InstanceState, Taken},
 };
+use holdfast_types::{Generation, InstanceId, limits, plan::NodeRole};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use types::{Generation, InstanceId, limits, plan::NodeRole};
 
 #[cfg(test)]
 mod tests;

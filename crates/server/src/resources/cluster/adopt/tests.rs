@@ -2,16 +2,16 @@
 
 use super::*;
 use crate::{core::Core, heartbeats::LogRef, http::confirmation};
-use domain::{Actor, Envelope, Event, codec};
-use log::{Batch, Log, MemoryLog};
-use rt::{OsRandom, SimClock};
-use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
-use types::{
+use holdfast_domain::{Actor, Envelope, Event, codec};
+use holdfast_log::{Batch, Log, MemoryLog};
+use holdfast_rt::{OsRandom, SimClock};
+use holdfast_types::{
     ByteSize, Epoch, EventId, MilliCpu, NodeId, OrgId, Timestamp, TokenId, VolumeId,
     history::Held,
     plan::{Capacity, Lease},
     volume::{NodeVolumes, Usage},
 };
+use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 
 const NODES: u64 = 1_000;
 const IDENTITY: &str = "new";

@@ -9,12 +9,12 @@
 //! - Claims are read only after the signature was verified.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use holdfast_types::{Timestamp, limits};
 use ring::signature::{
     self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
 use serde::Deserialize;
 use serde_json::Value;
-use types::{Timestamp, limits};
 
 /// Maximum clock difference in seconds for `nbf`.
 const AHEAD: f64 = 60.0;

@@ -3,19 +3,6 @@
 //!
 //! Needs root and the packages of `make setup`, and the image's program of `make app`.
 
-#[path = "../cluster/disk.rs"]
-#[allow(dead_code, reason = "the tests of clusters use more of it")]
-mod disk;
-#[path = "../cluster/ledger.rs"]
-#[allow(dead_code, reason = "the tests of clusters use more of it")]
-mod ledger;
-#[path = "../cluster/scene.rs"]
-#[allow(dead_code, reason = "the tests of clusters use more of it")]
-mod scene;
-#[path = "../cluster/wire.rs"]
-#[allow(dead_code, reason = "the tests of clusters use more of it")]
-mod wire;
-
 mod audit;
 mod certificates;
 mod configuration;
@@ -24,11 +11,10 @@ mod hosts;
 mod index;
 mod majority;
 mod members;
-mod page;
+pub mod page;
 mod restores;
 
-use demo::net;
-use scene::Cluster;
+use holdfast_testkit::cluster::Cluster;
 use std::process::Command;
 
 /// A machine of a cluster.

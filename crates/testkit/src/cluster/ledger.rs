@@ -1,11 +1,12 @@
 //! Clients that write all the time, each to one member, and the book they keep: what each was told.
 //! Afterwards the log must say the same of every single request.
 
-use crate::{
-    net::Host,
-    scene::Cluster,
+use super::{
+    Cluster,
     wire::{self, Answer, Call, Lost},
 };
+use crate::net::Host;
+use holdfast_types::{RequestId, Timestamp};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, hash_map::RandomState},
@@ -17,7 +18,6 @@ use std::{
     thread::JoinHandle,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
-use types::{RequestId, Timestamp};
 
 /// Between two writes of one client.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -137,7 +137,7 @@ impl Writers {
     /// Waits until so many more writes were executed.
     pub fn more(&self, count: u64) {
         let wanted = self.executed.load(Ordering::Relaxed) + count;
-        demo::wait_for("writes to go on", crate::scene::SOON, || {
+        crate::wait_for("writes to go on", super::SOON, || {
             (self.executed.load(Ordering::Relaxed) >= wanted).then_some(())
         })
         .expect("writes that are executed");
@@ -255,7 +255,7 @@ impl Ledger {
         let voided = cluster.call(
             at,
             &Call { method: "POST", path: &void, headers: &[], body: None },
-            crate::scene::ANSWER,
+            super::ANSWER,
         );
         let voided = voided.unwrap_or_else(|lost| panic!("{lost:?}"));
         assert_eq!((voided.status, &voided.body["final"]), (200, &json!(true)), "{voided:?}");

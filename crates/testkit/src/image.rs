@@ -4,7 +4,7 @@ use crate::{Authority, Failure, Outcome};
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
 };
 
@@ -40,27 +40,12 @@ pub struct Recipe<'a> {
     pub behaviour: Behaviour,
 }
 
-/// The path of the statically linked app.
-///
-/// # Errors
-/// It was not built yet.
-pub fn demo_app() -> Outcome<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/static");
-    let host = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
-    let path = root.join(host).join("debug/demo-app");
-    if path.exists() {
-        Ok(path)
-    } else {
-        Err(Failure("the demo's server is not built; run: make app".into()))
-    }
-}
-
 /// Builds an OCI layout with these images. The certificate is for `hosts`.
 ///
 /// # Errors
 /// `umoci` is missing or fails.
 pub fn build(folder: &Path, authority: &Authority, hosts: &[&str], recipes: &[Recipe<'_>]) -> Outcome {
-    let app = demo_app()?;
+    let app = crate::demo_app();
     let layout = folder.display().to_string();
     let staging = folder.with_extension("staging");
     let settings = staging.join("etc-demo");

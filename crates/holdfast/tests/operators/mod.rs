@@ -2,7 +2,7 @@
 //! between them.
 //!
 //! The real command line against real servers, one and three of them, on loopback. The process that a row names is
-//! killed with SIGKILL at a failpoint (see `rt::Failpoint`), or the connection is cut by a proxy of these tests, which
+//! killed with SIGKILL at a failpoint (see `holdfast_rt::Failpoint`), or the connection is cut by a proxy of these tests, which
 //! counts what was sent. Afterwards the log must show that each request ran completely and once, or not at all.
 
 mod clients;
@@ -10,9 +10,6 @@ mod copies;
 mod cut;
 mod layouts;
 mod logs;
-#[path = "../runbooks/page.rs"]
-#[allow(dead_code, reason = "the tests of runbooks use more of it")]
-mod page;
 mod prompt;
 mod proxy;
 mod rows;

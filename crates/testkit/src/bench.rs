@@ -2,12 +2,6 @@
 
 use std::{env, fs, path::PathBuf};
 
-/// The program to measure: `HOLDFAST_PROGRAM`, or else the one that Cargo has built. Tests always get that one.
-pub fn program(built: &'static str) -> &'static str {
-    let is_bench = env::args().any(|argument| argument == "--bench");
-    env::var("HOLDFAST_PROGRAM").ok().filter(|_| is_bench).map_or(built, |path| path.leak())
-}
-
 /// Prints figures, and writes them to `NAME.json` in `HOLDFAST_BENCH_DIR`, or else in `target/bench`.
 ///
 /// # Panics

@@ -1,11 +1,8 @@
 //! The real command line against a server that cuts, lies and refuses: whatever happens, the exit
 //! code and the words must be what can be known, and a write must have been sent at most once.
 
-#[path = "truth/guarded.rs"]
 mod guarded;
-#[path = "truth/lost.rs"]
 mod lost;
-#[path = "truth/offline.rs"]
 mod offline;
 
 use serde_json::{Value, json};
@@ -48,7 +45,7 @@ impl Fake {
         let port = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = port.local_addr().expect("bound");
         let (url, listener) =
-            (format!("http://{address}"), api::local_socket::listen(address).expect("root"));
+            (format!("http://{address}"), holdfast_api::local_socket::listen(address).expect("root"));
         let heard = Arc::new(Mutex::new(Vec::new()));
         let list = Arc::clone(&heard);
         thread::spawn(move || {

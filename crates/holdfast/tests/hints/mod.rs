@@ -3,7 +3,7 @@
 //!
 //! Needs `umoci`, for an image: `make setup` brings it.
 
-use demo::{Platform, Role};
+use holdfast_testkit::{Platform, Role};
 use std::{
     collections::BTreeMap,
     io::Write as _,
@@ -176,7 +176,7 @@ fn the_next_step_of_each_problem_solves_it() {
     let cases = cases(&text);
     let has = |code: &str| cases.iter().any(|(known, _)| *known == code);
     let missing: Vec<&str> =
-        api::Code::ALL.iter().map(|code| code.as_str()).filter(|code| !has(code)).collect();
+        holdfast_api::Code::ALL.iter().map(|code| code.as_str()).filter(|code| !has(code)).collect();
     assert!(
         missing.is_empty(),
         "crates/holdfast/tests/hints/steps.txt has no {}: add a state in which a command meets it and what its next step \
@@ -185,7 +185,7 @@ fn the_next_step_of_each_problem_solves_it() {
     );
     let tried: Vec<&Case<'_>> =
         cases.iter().filter(|(_, lines)| lines.iter().all(|(word, _)| *word != "untried")).collect();
-    let codes = tried.iter().filter(|(code, _)| code.parse::<api::Code>().is_ok()).count();
+    let codes = tried.iter().filter(|(code, _)| code.parse::<holdfast_api::Code>().is_ok()).count();
     assert_eq!(codes + 1, tried.len(), "all but {FIRST:?} are codes");
     assert!(codes >= TRIED, "{codes} codes are tried");
     let scene = Scene::new();

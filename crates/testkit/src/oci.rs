@@ -1,7 +1,6 @@
 //! Helpers for tests with images: generated images, a real registry, and a faulty one.
-//! The tests of the agent use them too.
-#![allow(dead_code, reason = "each test file uses its own part")]
 
+use holdfast_types::Digest;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -16,7 +15,6 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use types::Digest;
 
 /// The digest of some bytes.
 pub fn digest(bytes: &[u8]) -> Digest {

@@ -1,11 +1,11 @@
 //! A cluster of real servers, each on a machine of its own, asked and broken from outside.
 
-use crate::{
-    net::{Host, Net},
-    wire::{self, Answer, Call, Lost},
-};
-use demo::{Cli, Outcome, Process, kill, wait_for};
-use rt::Failpoint;
+pub mod ledger;
+pub mod wire;
+
+use crate::net::{Host, Net};
+use crate::{Cli, Outcome, Process, kill, wait_for};
+use holdfast_rt::Failpoint;
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
@@ -19,6 +19,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use wire::{Answer, Call, Lost};
 
 /// How long something that must happen may take.
 pub const SOON: Duration = Duration::from_secs(40);
@@ -258,7 +259,7 @@ impl Cluster {
 
     /// Whether a server was started and has not ended.
     pub fn runs(&self, at: usize) -> bool {
-        self.members[at].process.as_ref().is_some_and(|process| demo::alive(process.pid()))
+        self.members[at].process.as_ref().is_some_and(|process| crate::alive(process.pid()))
     }
 
     /// Everything a server said.
@@ -354,11 +355,11 @@ impl Cluster {
     }
 
     fn command(&self, at: usize) -> Command {
-        self.program(at, demo::bench::program(env!("CARGO_BIN_EXE_holdfast")))
+        self.program(at, crate::program())
     }
 
     /// A program on a machine, with what the command line there goes by.
-    pub fn program(&self, at: usize, program: &str) -> Command {
+    pub fn program(&self, at: usize, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
             command.env_remove(name);

@@ -5,22 +5,15 @@
 //! clients saw. Needs root and the packages of `make setup`, and the image's program of `make app`;
 //! without them it fails and says so.
 
-#[path = "failure_model/adopt.rs"]
 mod adopt;
-#[path = "failure_model/config.rs"]
 mod config;
-#[path = "failure_model/deletion.rs"]
 mod deletion;
-#[path = "failure_model/egress.rs"]
 mod egress;
-#[path = "failure_model/logs.rs"]
 mod logs;
-#[path = "failure_model/names.rs"]
 mod names;
-#[path = "failure_model/secrets.rs"]
 mod secrets;
 
-use demo::{
+use holdfast_testkit::{
     Authority, CLOSED_FIRST, Cli, Load, Manifest, OPEN, Outcome, Platform, Registry, Role, Routes, Running,
     Stamp, Tally, get_blocking,
     image::{Behaviour, Recipe, build},

@@ -3,6 +3,10 @@ use crate::{
     backend::{InstanceCounters, OpenConnection},
     connection::Outcome,
 };
+use holdfast_types::{
+    EnvId, RouteId, limits,
+    plan::{Backend, EdgeRoute, RouteMatch},
+};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -10,10 +14,6 @@ use std::{
         AtomicBool,
         Ordering::{Relaxed, SeqCst},
     },
-};
-use types::{
-    EnvId, RouteId, limits,
-    plan::{Backend, EdgeRoute, RouteMatch},
 };
 
 const ENV: EnvId = EnvId::from_u128(1);
@@ -30,7 +30,7 @@ fn route(listen: u16, backends: Vec<Backend>) -> EdgeRoute {
 fn plan(generation: u64, routes: Vec<EdgeRoute>) -> EdgePlan {
     EdgePlan {
         cluster: "here".into(),
-        epoch: types::Epoch::new(1),
+        epoch: holdfast_types::Epoch::new(1),
         generation: Generation::new(generation),
         routes: (1..).map(RouteId::from_u128).zip(routes).collect(),
         ..EdgePlan::default()

@@ -4,14 +4,7 @@
 //! Needs root, `chromium`, `chromium-driver`, `target/tools/axe.min.js` and `target/tools/provider`, all of
 //! which `make setup` brings; without them it fails and says so. `UPDATE_IMAGES=1` keeps pictures in `docs/images`.
 
-#[allow(dead_code, reason = "shared with the tests of the cluster, which use all of it")]
-#[path = "../cluster/scene.rs"]
-mod scene;
-#[allow(dead_code, reason = "shared with the tests of the cluster, which use all of it")]
-#[path = "../cluster/wire.rs"]
-mod wire;
-
-mod driver;
+pub mod driver;
 
 mod config;
 mod deletions;
@@ -22,5 +15,3 @@ mod reading;
 mod same_host;
 mod steps;
 mod tls;
-
-use demo::net;

@@ -1,8 +1,9 @@
-//! Runs a complete Holdfast on one machine, for the demo and for tests with failures.
+//! Starts real processes for tests, benchmarks and the demo.
 //!
 //! It contains processes with log and pid files ([`Process`]), a server, an agent and an edge on free loopback ports
 //! ([`Platform`]), images ([`image`]), a registry ([`Registry`]), and clients with continuous load ([`Load`]). [`Hosts`] are
-//! several machines in network namespaces ([`net`]). It uses only the `holdfast` program, as users do, and none of its crates.
+//! several machines in network namespaces ([`net`]). [`cluster`] has servers on such machines.
+//! It drives the `holdfast` program from outside, as users do.
 //!
 //! Processes are signalled by their id, after a check of their start time, so that no other process is hit.
 
@@ -14,6 +15,9 @@ pub use ports::free_ports;
 
 mod certificate;
 pub use certificate::Authority;
+
+mod programs;
+pub use programs::{demo_app, program};
 
 pub mod bench;
 
@@ -56,6 +60,10 @@ mod platform;
 pub use platform::{Cli, Platform, Role};
 
 pub mod net;
+
+pub mod cluster;
+
+pub mod oci;
 
 mod hosts;
 pub use hosts::{Hosts, Site, Traffic, VolumeSite};

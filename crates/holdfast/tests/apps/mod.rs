@@ -4,15 +4,11 @@
 //! Each is deployed, asked something in its own protocol, restarted, deployed anew with another variable, and stopped.
 //! A database, a broker and a mail server are run wherever tests run, the others with `--run-ignored all`.
 
-#[allow(dead_code, reason = "shared with the tests of the console, which use all of it")]
-#[path = "../browser/driver.rs"]
-mod driver;
-
 mod clients;
 mod postgres_by_name;
-mod recipes;
+pub mod recipes;
 
-use demo::{Failure, Outcome, Platform, wait_for};
+use holdfast_testkit::{Failure, Outcome, Platform, wait_for};
 use recipes::{RECIPES, Recipe};
 use std::{
     fs,

@@ -1,10 +1,10 @@
 use super::*;
-use rt::{Fault, SimDisk, SimRandom};
-use std::collections::BTreeMap;
-use types::{
+use holdfast_rt::{Fault, SimDisk, SimRandom};
+use holdfast_types::{
     EnvId, InstanceId, RouteId,
     plan::{Backend, EdgeRoute, RouteMatch},
 };
+use std::collections::BTreeMap;
 
 const DIR: &str = "/edge";
 
@@ -18,7 +18,7 @@ fn plan(generation: u64) -> EdgePlan {
     let route = EdgeRoute::new(env, matches, (0..20).map(backend).collect());
     EdgePlan {
         cluster: "here".into(),
-        epoch: types::Epoch::new(1),
+        epoch: holdfast_types::Epoch::new(1),
         generation: Generation::new(generation),
         routes: BTreeMap::from([(RouteId::from_u128(1), route)]),
         ..EdgePlan::default()
@@ -106,7 +106,7 @@ fn a_damaged_plan_falls_back_to_the_previous_one() {
 
 #[test]
 fn the_stored_form_of_format_1_is_read() {
-    let stored = include_bytes!("../tests/compat/edge-plan.format-1.json");
+    let stored = include_bytes!("../../tests/compat/edge-plan.format-1.json");
     let plan = decode(stored, Path::new(FILE)).expect("format 1 is known for ever").plan;
     assert_eq!(plan.generation, Generation::new(17));
     assert_eq!(plan.routes.len(), 2);
@@ -161,8 +161,8 @@ fn fm_a2_edge_plan_survives_power_loss_on_faulty_disk() {
 /// A plan of another log that has adopted the edge's plans up to a generation.
 fn adopting(generation: u64, upto: u64) -> EdgePlan {
     let of = BTreeMap::from([("here".to_owned(), Generation::new(upto))]);
-    let (event, since) = (types::EventId::new(3), Generation::new(upto + 1));
-    let adoption = Some(types::history::Adoption { event, since, of });
+    let (event, since) = (holdfast_types::EventId::new(3), Generation::new(upto + 1));
+    let adoption = Some(holdfast_types::history::Adoption { event, since, of });
     EdgePlan { cluster: "there".into(), adoption, ..plan(generation) }
 }
 

@@ -4,7 +4,7 @@
 mod by_itself;
 mod shared_bucket;
 
-use demo::{Process, free_ports, wait_for};
+use holdfast_testkit::{Process, free_ports, wait_for};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
@@ -463,7 +463,7 @@ fn fm_cfg3_recover_leaves_members_of_the_old_cluster_outside() {
         (0, 2),
         "both members of the lost cluster are members no more"
     );
-    assert!(demo::alive(two.pid()), "{}", two.last_words());
+    assert!(holdfast_testkit::alive(two.pid()), "{}", two.last_words());
     assert_eq!(scene.events("two"), old, "nothing of the new cluster comes to a member of the old one");
     two.kill_hard();
     scene.kill();

@@ -2,8 +2,6 @@
 //!
 //! Needs root and the packages of `make setup`.
 
-#[path = "../runbooks/page.rs"]
-mod page;
 mod scene;
 
 mod copy;

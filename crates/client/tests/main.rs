@@ -1,0 +1,4 @@
+//! The integration tests of this crate, as one executable: each further one costs a link.
+
+mod client;
+mod python;

@@ -1,0 +1,16 @@
+//! The integration tests of this crate, as one executable: each further one costs a link.
+
+mod alone;
+mod cluster;
+mod compat;
+mod conformance;
+mod conformance_suite;
+mod consensus_faults;
+mod damage;
+mod entries;
+mod faults;
+mod hooked_disk;
+mod in_process;
+mod member;
+mod panics;
+mod repair;

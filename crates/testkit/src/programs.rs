@@ -1,0 +1,21 @@
+//! Where the built programs are.
+
+use std::{env, path::PathBuf};
+
+/// The `holdfast` program that was built with the running one. Benchmarks get `HOLDFAST_PROGRAM` instead, if it is set.
+pub fn program() -> PathBuf {
+    let is_bench = env::args().any(|argument| argument == "--bench");
+    env::var_os("HOLDFAST_PROGRAM").filter(|_| is_bench).map_or_else(|| built("holdfast"), PathBuf::from)
+}
+
+/// The web server of the demo's image.
+pub fn demo_app() -> PathBuf {
+    built("demo-app")
+}
+
+/// Programs are in `target/PROFILE`; tests and benchmarks are in `deps` below it.
+fn built(name: &str) -> PathBuf {
+    let own = env::current_exe().expect("the path of this program");
+    let found = own.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
+    found.unwrap_or_else(|| panic!("{name} is not built; run: make build"))
+}
