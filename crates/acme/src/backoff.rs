@@ -1,12 +1,21 @@
 //! What is stored after a try or a suggestion of the CA, and how long to wait. Waits shrink with a certificate's lifetime.
 
-use crate::Wanted;
+use crate::{Wanted, issuer::ACME_RETRY_MAX};
 use holdfast_types::{
     DurationMs, Timestamp,
     certificate::{Cause, Facts, Failure, Renewal, Suggestion, Try},
-    limits,
 };
 
+/// The wait after a name's first failed try. Each further failure makes it four times as long.
+pub(crate) const ACME_RETRY: DurationMs = DurationMs::from_secs(4);
+/// The longest wait after a failure that costs nothing of the CA's limits: of DNS, of edges, or of the CA itself.
+pub(crate) const ACME_RECHECK_MAX: DurationMs = DurationMs::from_secs(15 * 60);
+/// The least time between two certificates for a name, unless a user asks or they are short-lived. Also the pause after
+/// the CA has failed to give renewal information.
+pub(crate) const ACME_REST: DurationMs = DurationMs::from_secs(3600);
+/// Between two requests for a certificate's renewal information: the least, the default, and the most (RFC 9773, 4.3).
+pub(crate) const ACME_SUGGESTION: [DurationMs; 3] =
+    [DurationMs::from_secs(60), DurationMs::from_secs(6 * 3600), DurationMs::from_secs(24 * 3600)];
 const SECOND: DurationMs = DurationMs::from_secs(1);
 
 fn part(whole: DurationMs, divisor: u64) -> DurationMs {
@@ -20,7 +29,7 @@ pub(crate) fn patience(facts: &Facts, now: Timestamp) -> DurationMs {
 
 /// The wait after so many failures in a row, less a random part of up to a quarter.
 pub(crate) fn wait(failures: u32, most: DurationMs, random: u64) -> DurationMs {
-    let grown = limits::ACME_RETRY.as_ms().saturating_mul(4_u64.saturating_pow(failures.saturating_sub(1)));
+    let grown = ACME_RETRY.as_ms().saturating_mul(4_u64.saturating_pow(failures.saturating_sub(1)));
     let whole = grown.min(most.as_ms());
     DurationMs::from_ms(whole - random % (whole / 4 + 1))
 }
@@ -44,8 +53,8 @@ pub(crate) fn failed(
     random: u64,
 ) -> Renewal {
     let most = match failure.cause {
-        Cause::Setup | Cause::Dns | Cause::Unavailable | Cause::RateLimit => limits::ACME_RECHECK_MAX,
-        Cause::DnsCommand | Cause::Validation | Cause::Refused => limits::ACME_RETRY_MAX,
+        Cause::Setup | Cause::Dns | Cause::Unavailable | Cause::RateLimit => ACME_RECHECK_MAX,
+        Cause::DnsCommand | Cause::Validation | Cause::Refused => ACME_RETRY_MAX,
     };
     let most = wanted.certificate.as_ref().map_or(most, |facts| most.min(patience(facts, now)));
     let renewal = noted(&wanted.renewal, failure, directory, now);
@@ -56,7 +65,7 @@ pub(crate) fn failed(
 pub(crate) fn issued(before: &Renewal, facts: &Facts, directory: &str, now: Timestamp) -> Renewal {
     Renewal {
         last_try: Some(Try { at: now, directory: directory.to_owned(), failure: None }),
-        retry_at: now.plus(part(facts.lifetime(), 10).clamp(SECOND, limits::ACME_REST)),
+        retry_at: now.plus(part(facts.lifetime(), 10).clamp(SECOND, ACME_REST)),
         issued_by: Some(directory.to_owned()),
         validation: before.validation,
         ..Renewal::default()
@@ -77,6 +86,6 @@ pub(crate) fn suggestion(
 
 /// How long until the CA is asked for its suggestion again.
 pub(crate) fn next_suggestion(facts: &Facts, retry_after: Option<DurationMs>) -> DurationMs {
-    let [least, default, most] = limits::ACME_SUGGESTION;
+    let [least, default, most] = ACME_SUGGESTION;
     retry_after.unwrap_or(default).clamp(least, most).min(part(facts.lifetime(), 4).max(SECOND))
 }

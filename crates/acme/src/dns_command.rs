@@ -10,7 +10,7 @@
 //! server's user and environment. The end of its standard error is shown with a failure, so it must print no secrets.
 
 use crate::error::Error;
-use holdfast_types::{DurationMs, certificate::Cause, limits};
+use holdfast_types::{DurationMs, certificate::Cause};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{path::Path, process::Stdio, time::Duration};
 use tokio::{
@@ -19,6 +19,8 @@ use tokio::{
     time::timeout,
 };
 
+/// Bytes of the end of the DNS command's standard error that are kept.
+const ACME_DNS_COMMAND_ERROR: usize = 1000;
 /// How long standard error is read after the program has ended. A child of it may keep the pipe open.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
@@ -87,13 +89,14 @@ async fn read_tail(stderr: &mut ChildStderr, tail: &mut Vec<u8>) {
     let mut buffer = [0; 1024];
     while let Ok(count @ 1..) = stderr.read(&mut buffer).await {
         tail.extend_from_slice(&buffer[..count]);
-        tail.drain(..tail.len().saturating_sub(limits::ACME_DNS_COMMAND_ERROR));
+        tail.drain(..tail.len().saturating_sub(ACME_DNS_COMMAND_ERROR));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ca::ACME_ERROR;
     use std::{fs, os::unix::fs::PermissionsExt};
 
     #[tokio::test]
@@ -105,10 +108,7 @@ mod tests {
         let error = run(&program, Action::Present, "shop.example", "value", DurationMs::from_secs(3))
             .await
             .unwrap_err();
-        assert!(
-            error.message.contains("timed out after 3s") && error.message.len() < limits::ACME_ERROR,
-            "{error}"
-        );
+        assert!(error.message.contains("timed out after 3s") && error.message.len() < ACME_ERROR, "{error}");
         let stat = format!("/proc/{}/stat", error.message.rsplit_once("child ").unwrap().1);
         let ended = async {
             while fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z")) {

@@ -1,10 +1,9 @@
 //! Why a try ends without a certificate.
 
-use crate::HostError;
+use crate::{HostError, ca::ACME_ERROR};
 use holdfast_types::{
     DurationMs,
     certificate::{Cause, Failure},
-    limits,
 };
 
 /// A [`Failure`] with what the CA said for programs.
@@ -41,7 +40,7 @@ impl Error {
     /// As it is stored: one bounded line, which cannot steer a terminal.
     pub fn failure(&self) -> Failure {
         let mut message = self.message.trim().replace(char::is_control, " ");
-        message.truncate(message.floor_char_boundary(limits::ACME_ERROR));
+        message.truncate(message.floor_char_boundary(ACME_ERROR));
         Failure { cause: self.cause, message }
     }
 }

@@ -9,15 +9,20 @@ use crate::{
     rate::{self, Limit},
     schedule::{Job, Memory, View},
 };
+use crate::{backoff::ACME_RECHECK_MAX, backoff::ACME_REST, backoff::ACME_RETRY, backoff::ACME_SUGGESTION};
 use futures_util::FutureExt;
 use holdfast_types::{
-    HostPattern, Timestamp,
+    DurationMs, HostPattern, Timestamp,
     certificate::{Cause, Ledger, Renewal, Validation},
-    limits,
 };
 use parking_lot::Mutex;
 use std::{convert::Infallible, os::unix::fs::PermissionsExt, panic::AssertUnwindSafe, sync::Arc};
 use tokio::task::JoinSet;
+
+/// How long a CA's directory is used before it is read again.
+const ACME_DIRECTORY_AGE: DurationMs = DurationMs::from_secs(6 * 3600);
+/// The longest wait after a failed try, and the longest `Retry-After` that holds up all names.
+pub(crate) const ACME_RETRY_MAX: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// Orders and renews certificates. Cheap to clone.
 #[derive(Clone)]
@@ -125,9 +130,9 @@ impl<H: Host> Shared<H> {
             Ok(Ok(())) => return wanted.name,
             Ok(Err(error)) => {
                 tracing::warn!(name = %wanted.name, %error, "the state of a certificate was not stored");
-                limits::ACME_RETRY
+                ACME_RETRY
             }
-            Err(_) => limits::ACME_RECHECK_MAX,
+            Err(_) => ACME_RECHECK_MAX,
         };
         let until = self.host.now().plus(rest);
         self.memory.lock().resting.insert(wanted.name.clone(), until);
@@ -154,7 +159,7 @@ impl<H: Host> Shared<H> {
         }
         let mut renewal = backoff::failed(wanted, failure, &self.config.directory, now, random());
         if let Some(wait) = error.retry_after {
-            let until = now.plus(if is_of_all { wait.min(limits::ACME_RETRY_MAX) } else { wait });
+            let until = now.plus(if is_of_all { wait.min(ACME_RETRY_MAX) } else { wait });
             let spent =
                 Ledger([(rate::retry_after_entry(&self.config, (!is_of_all).then_some(name)), until)].into());
             self.ledger.lock().merge(&spent, now);
@@ -196,14 +201,13 @@ impl<H: Host> Shared<H> {
         let retry_after = match &window {
             Ok(Some(window)) => window.retry_after,
             Ok(None) => {
-                self.memory.lock().suggestions_from = now.plus(limits::ACME_SUGGESTION[2]);
+                self.memory.lock().suggestions_from = now.plus(ACME_SUGGESTION[2]);
                 None
             }
             Err(error) if error.cause == Cause::Refused => None,
             Err(error) => {
                 // Orders go on: they do not depend on this part of the CA.
-                let wait =
-                    error.retry_after.unwrap_or_default().clamp(limits::ACME_REST, limits::ACME_RETRY_MAX);
+                let wait = error.retry_after.unwrap_or_default().clamp(ACME_REST, ACME_RETRY_MAX);
                 self.memory.lock().suggestions_from = now.plus(wait);
                 Some(wait)
             }
@@ -233,7 +237,7 @@ impl<H: Host> Shared<H> {
     pub async fn transport(&self) -> Result<Transport, Error> {
         let (known, now) = (self.directory.lock().clone(), self.host.now());
         let directory = match known {
-            Some((read_at, directory)) if now.since(read_at) < limits::ACME_DIRECTORY_AGE => directory,
+            Some((read_at, directory)) if now.since(read_at) < ACME_DIRECTORY_AGE => directory,
             _ => {
                 let directory = Arc::new(self.ca.directory().await?);
                 *self.directory.lock() = Some((now, directory.clone()));

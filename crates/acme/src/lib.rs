@@ -29,6 +29,11 @@ pub use issuer::Issuer;
 pub use read::{Certificate, ReadError, check_upload};
 pub use resolve::addresses as resolve;
 
+// Limits that tests and benchmarks go by.
+pub use ca::ACME_SENDS;
+pub use read::CHAIN_PEM;
+pub use schedule::ACME_JOBS;
+
 /// A random number from the system.
 fn random() -> u64 {
     getrandom::u64().expect("the system has randomness")

@@ -7,9 +7,8 @@
 use crate::{Edges, Host, error::Error, issuer::Shared, resolve};
 use futures_util::future::join_all;
 use holdfast_types::{
-    HostName,
+    DurationMs, HostName,
     certificate::{Cause, Validation},
-    limits,
     plan::Challenge,
 };
 use reqwest::redirect::Policy;
@@ -25,6 +24,11 @@ use std::{
     sync::{Arc, OnceLock},
 };
 use tokio::{net::TcpStream, time::timeout};
+
+/// How long a lookup or a request may take in the check of a name.
+pub(crate) const NAME_CHECK: DurationMs = DurationMs::from_secs(5);
+/// Addresses of a name that are checked.
+const NAME_CHECK_ADDRESSES: usize = 8;
 
 /// What is at an address, the most telling first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +53,7 @@ pub(crate) async fn check<H: Host>(
         Some(addresses) => {
             let is_known = |address: &IpAddr| !address.is_unspecified() && edges.addresses.contains(address);
             let (known, mut unknown): (Vec<_>, Vec<_>) = addresses.into_iter().partition(is_known);
-            unknown.truncate(limits::NAME_CHECK_ADDRESSES);
+            unknown.truncate(NAME_CHECK_ADDRESSES);
             found.extend(known.into_iter().map(|address| (address, Found::Edge)));
             if !unknown.is_empty() {
                 let random = || format!("{:016x}{:016x}", crate::random(), crate::random());
@@ -121,7 +125,7 @@ async fn probe(challenge: &Challenge, edges: &Edges, address: IpAddr) -> (IpAddr
         let ports = own.map(|own| [Some(own), (own != standard).then_some(standard)]);
         ports.into_iter().flatten().flatten().map(move |port| SocketAddr::new(address, port))
     };
-    let within = limits::NAME_CHECK.into();
+    let within = NAME_CHECK.into();
     let (http, tls) = tokio::join!(
         join_all(places(edges.http_port, 80).map(|at| timeout(within, by_http(challenge, at)))),
         join_all(places(edges.tls_port, 443).map(|at| timeout(within, by_tls(challenge, at)))),

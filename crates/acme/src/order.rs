@@ -17,10 +17,10 @@ use crate::{
     rate::{self, Limit},
     read,
 };
+use crate::{ca::ACME_REQUEST, ca::ACME_SENDS};
 use holdfast_types::{
-    Timestamp,
+    DurationMs, Timestamp,
     certificate::{Cause, Validation},
-    limits,
     plan::Challenge,
 };
 use instant_acme::{
@@ -31,6 +31,13 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// How long a try waits for the CA to validate or to issue. The next try goes on with the same order.
+const ACME_POLL: DurationMs = DurationMs::from_secs(180);
+/// An order that is older is given up.
+const ACME_ORDER_AGE: DurationMs = DurationMs::from_secs(24 * 3600);
+/// How long the DNS command may run.
+const ACME_DNS_COMMAND: DurationMs = DurationMs::from_secs(600);
 
 /// The text of a [`Secret::Order`].
 #[derive(Clone, Serialize, Deserialize)]
@@ -116,8 +123,7 @@ impl<'a, H: Host> Attempt<'a, H> {
     /// Goes on with the stored order. `None` if there is none that is still of use.
     async fn resume(&mut self) -> Result<Option<Certificate>, Error> {
         let (shared, now) = (self.shared, self.shared.host.now());
-        let Some(stored) = self.stored.clone().filter(|it| now.since(it.made_at) < limits::ACME_ORDER_AGE)
-        else {
+        let Some(stored) = self.stored.clone().filter(|it| now.since(it.made_at) < ACME_ORDER_AGE) else {
             return Ok(None);
         };
         let transport = shared.transport().await?;
@@ -164,8 +170,8 @@ impl<'a, H: Host> Attempt<'a, H> {
                 continue;
             }
             if !is_passing(&error)
-                || sent >= limits::ACME_SENDS
-                || began.elapsed() > std::time::Duration::from(limits::ACME_REQUEST)
+                || sent >= ACME_SENDS
+                || began.elapsed() > std::time::Duration::from(ACME_REQUEST)
             {
                 return Err(error);
             }
@@ -346,8 +352,7 @@ impl<'a, H: Host> Attempt<'a, H> {
 
     async fn dns_command(&self, action: Action, value: &str) -> Result<(), Error> {
         let program = self.shared.config.dns_command.as_ref().expect("wildcards are not tried without one");
-        dns_command::run(program, action, rate::base(&self.wanted.name), value, limits::ACME_DNS_COMMAND)
-            .await
+        dns_command::run(program, action, rate::base(&self.wanted.name), value, ACME_DNS_COMMAND).await
     }
 
     async fn store(&mut self, stored: Stored) -> Result<(), Error> {
@@ -390,7 +395,7 @@ struct Poll<'a> {
 
 impl<'a> Poll<'a> {
     fn new(transport: &'a Transport) -> Self {
-        Self { transport, pauses: 0, deadline: Instant::now() + Duration::from(limits::ACME_POLL) }
+        Self { transport, pauses: 0, deadline: Instant::now() + Duration::from(ACME_POLL) }
     }
 
     async fn pause(&mut self, awaited: &str) -> Result<(), Error> {
@@ -398,7 +403,7 @@ impl<'a> Poll<'a> {
         // Some CAs ask for a day. The order is looked at once more before the try ends.
         let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            let message = format!("the CA has not {awaited} within {}; the order goes on", limits::ACME_POLL);
+            let message = format!("the CA has not {awaited} within {}; the order goes on", ACME_POLL);
             return Err(Error::new(Cause::Unavailable, message));
         }
         tokio::time::sleep(self.transport.ca.pause(self.pauses).max(asked).min(left)).await;

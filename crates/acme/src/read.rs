@@ -10,6 +10,8 @@ use rustls::{
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{ASN1Time, GeneralName, ParsedExtension, X509Certificate, X509Name};
 
+/// Bytes of a chain of certificates in PEM.
+pub const CHAIN_PEM: usize = 32 * 1024;
 /// Characters of an issuer's name that are kept.
 const NAME_SHOWN: usize = 128;
 
@@ -50,8 +52,8 @@ pub fn check_upload(chain: &str, key: &str, now: Timestamp) -> Result<Certificat
 
 /// Checks all but the time.
 pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
-    let key_limit = if key == chain { limits::CHAIN_PEM } else { limits::KEY_PEM };
-    for (what, size, most) in [("chain", chain.len(), limits::CHAIN_PEM), ("key", key.len(), key_limit)] {
+    let key_limit = if key == chain { CHAIN_PEM } else { limits::KEY_PEM };
+    for (what, size, most) in [("chain", chain.len(), CHAIN_PEM), ("key", key.len(), key_limit)] {
         if size > most {
             return refuse(format!("the {what} is too large: {size} bytes (maximum {most})"));
         }

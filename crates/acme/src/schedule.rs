@@ -7,13 +7,15 @@ use crate::{
     Config, Edges, Wanted, backoff,
     rate::{Limit, retry_after_entry},
 };
+use crate::{backoff::ACME_RECHECK_MAX, issuer::ACME_RETRY_MAX};
 use holdfast_types::{
     Digest, DurationMs, HostPattern, Timestamp,
     certificate::{Cause, Failure, Ledger},
-    limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Names that are worked on at once.
+pub const ACME_JOBS: usize = 8;
 /// Top-level domains for which no public CA issues (RFC 2606, RFC 6762, RFC 8375, and ICANN's `.internal`).
 const RESERVED: [&str; 7] = ["test", "example", "localhost", "invalid", "internal", "local", "arpa"];
 /// A name without a certificate ranks like one whose certificate ends so soon.
@@ -74,7 +76,7 @@ pub(crate) struct Plan<'a> {
 
 impl<'a> View<'a> {
     pub fn plan(&self) -> Plan<'a> {
-        let mut wake = self.now.plus(limits::ACME_RETRY_MAX);
+        let mut wake = self.now.plus(ACME_RETRY_MAX);
         let mut has_come = |at: Timestamp| {
             wake = if at > self.now { wake.min(at) } else { wake };
             at <= self.now
@@ -104,7 +106,7 @@ impl<'a> View<'a> {
             }
         }
         let orders = self.first_orders(orders).into_iter().map(|wanted| (wanted, Job::Order));
-        let free = limits::ACME_JOBS.saturating_sub(self.memory.running.len());
+        let free = ACME_JOBS.saturating_sub(self.memory.running.len());
         Plan { start: orders.chain(others).take(free).collect(), wake }
     }
 
@@ -121,7 +123,7 @@ impl<'a> View<'a> {
             let has_room = |count: &usize| {
                 !self.config.counts_limits || Limit::Orders.room_at(self.ledger, *count as u64) <= self.now
             };
-            (1..=limits::ACME_JOBS).take_while(has_room).count()
+            (1..=ACME_JOBS).take_while(has_room).count()
         };
         names.truncate(most.saturating_sub(running));
         names
@@ -160,11 +162,7 @@ impl<'a> View<'a> {
         let Some(outage) = &self.memory.outage else { return Timestamp::ZERO };
         let certificates = self.wanted.iter().filter_map(|wanted| wanted.certificate.as_ref());
         let most = certificates.map(|facts| backoff::patience(facts, outage.last_at));
-        outage.last_at.plus(backoff::wait(
-            outage.count,
-            most.fold(limits::ACME_RECHECK_MAX, Ord::min),
-            outage.random,
-        ))
+        outage.last_at.plus(backoff::wait(outage.count, most.fold(ACME_RECHECK_MAX, Ord::min), outage.random))
     }
 
     fn retry_after(&self, name: Option<&HostPattern>) -> Timestamp {
@@ -290,7 +288,7 @@ mod tests {
             let (start, wait) = plan(&wanted, &ledger, &Memory::default());
             (start.iter().filter(|(_, job)| *job == Job::Order).count(), wait.to_string())
         };
-        assert_eq!([after(0).0, after(297).0], [limits::ACME_JOBS, 2]);
+        assert_eq!([after(0).0, after(297).0], [ACME_JOBS, 2]);
         assert_eq!(after(299), (0, "36s".to_owned()));
     }
 

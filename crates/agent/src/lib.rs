@@ -48,3 +48,6 @@ pub use network::{
 };
 pub use overlay::{Overlay, OverlayConfig, SilentHosts};
 pub use state::{journal::JournalError, plan_store::OpenError};
+
+// Limits that tests and benchmarks go by.
+pub use overlay::OVERLAY_RETRY;

@@ -18,6 +18,8 @@ use std::{
 };
 use tokio::{sync::mpsc, time::timeout};
 
+/// The largest piece of such a copy.
+const VOLUME_COPY_PIECE: usize = 256 << 10;
 /// The media type of frames.
 pub const MEDIA: &str = "application/octet-stream";
 
@@ -79,7 +81,7 @@ impl Frame {
             Self::Failed(why) => (2, why.as_bytes()),
             Self::Refused(why) => (3, why.as_bytes()),
         };
-        let content = &content[..content.len().min(limits::VOLUME_COPY_PIECE)];
+        let content = &content[..content.len().min(VOLUME_COPY_PIECE)];
         [&[kind][..], &(content.len() as u32).to_be_bytes(), content].concat().into()
     }
 }
@@ -103,7 +105,7 @@ pub async fn next_frame<E: Display>(
     loop {
         if let Some(&[kind, a, b, c, d]) = buffer.first_chunk() {
             let length = u32::from_be_bytes([a, b, c, d]) as usize;
-            if kind > 3 || length > limits::VOLUME_COPY_PIECE {
+            if kind > 3 || length > VOLUME_COPY_PIECE {
                 return Err("the stream is not in the frames of a copy".into());
             }
             if buffer.len() >= 5 + length {
@@ -131,7 +133,7 @@ pub fn produce(
 ) -> impl Stream<Item = Bytes> + Send + 'static {
     let (sender, frames) = mpsc::channel(limits::ASK_PIECES);
     std::thread::spawn(move || {
-        let mut writer = BufWriter::with_capacity(limits::VOLUME_COPY_PIECE, Sending(&sender));
+        let mut writer = BufWriter::with_capacity(VOLUME_COPY_PIECE, Sending(&sender));
         let written = write(&mut writer).and_then(|()| writer.flush());
         // After a failure, what is buffered must not make the archive look whole.
         drop(writer.into_parts());
@@ -145,7 +147,7 @@ struct Sending<'a>(&'a mpsc::Sender<Frame>);
 
 impl Write for Sending<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(limits::VOLUME_COPY_PIECE)];
+        let piece = &bytes[..bytes.len().min(VOLUME_COPY_PIECE)];
         let sent = self.0.blocking_send(Frame::Data(Bytes::copy_from_slice(piece)));
         sent.map(|()| piece.len()).map_err(|_| io::Error::other("the receiver of the copy is gone"))
     }

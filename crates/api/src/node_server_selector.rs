@@ -10,12 +10,19 @@
 //! - streams end when the client switches to another server, so that a node never waits where no plan arrives.
 //! - there are no extra retries: a node contacts servers at the pace of its leases.
 
-use crate::{ClientError, LeaseAnswer, ServerAddress, client::Wire, routes};
-use holdfast_types::limits;
+use crate::{ClientError, LeaseAnswer, ServerAddress, client::Wire, overlay::LEASE_ANSWER, routes};
+use holdfast_types::{DurationMs, limits};
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
+
+/// Leases in a row that a server may refuse before a node asks another one.
+const LEASE_REFUSALS: u32 = 3;
+/// How long a node that failed over waits before checking its first server: between half of this and all of it.
+const NODE_HOME: DurationMs = DurationMs::from_secs(20);
+/// The timeout of that readiness check.
+const NODE_HOME_LOOK: DurationMs = DurationMs::from_secs(1);
 
 /// The servers that a node knows.
 #[derive(Debug)]
@@ -48,7 +55,7 @@ struct Turn {
 /// same age of the lease in a cluster of any size.
 fn timeout_after(pause: Duration) -> Duration {
     let pause = pause.clamp(limits::LEASE_RENEW.into(), limits::LEASE_RENEW_MAX.into());
-    Duration::from(limits::LEASE_ANSWER) + Duration::from(limits::LEASE_RENEW) - pause
+    Duration::from(LEASE_ANSWER) + Duration::from(limits::LEASE_RENEW) - pause
 }
 
 impl Servers {
@@ -137,7 +144,7 @@ impl Servers {
     /// How many refusals cause a switch. If all servers refuse, for example without a leader, frequent switches would
     /// only interrupt streams.
     fn refusal_limit(&self, moves: usize) -> u32 {
-        limits::LEASE_REFUSALS << (moves / self.all().len()).min(3)
+        LEASE_REFUSALS << (moves / self.all().len()).min(3)
     }
 
     /// Switches to the next server, if there is one.
@@ -170,7 +177,7 @@ impl Servers {
 
     /// How long to wait before checking `home`.
     fn rest(&self) -> Duration {
-        let half = Duration::from(limits::NODE_HOME) / 2;
+        let half = Duration::from(NODE_HOME) / 2;
         half + half * u32::from(self.spread) / u32::from(u8::MAX)
     }
 
@@ -184,8 +191,7 @@ impl Servers {
         if !self.home_is_due() {
             return;
         }
-        let look =
-            self.home.call(Method::GET, routes::HEALTH_READY.path()).timeout(limits::NODE_HOME_LOOK.into());
+        let look = self.home.call(Method::GET, routes::HEALTH_READY.path()).timeout(NODE_HOME_LOOK.into());
         let is_ready = self.home.send(look).await.is_ok();
         self.turn.send_if_modified(|turn| {
             turn.look = Instant::now() + self.rest();
@@ -268,11 +274,11 @@ mod tests {
     #[tokio::test]
     async fn a_server_is_left_when_it_refuses_again_and_again_and_not_for_one_refusal() {
         let servers = servers(&format!("{ONE},{TWO}"));
-        for _ in 1..limits::LEASE_REFUSALS {
+        for _ in 1..LEASE_REFUSALS {
             assert_eq!(after(&servers, refused()), ONE);
         }
         assert_eq!(after(&servers, renewed(&[])), ONE);
-        for _ in 1..limits::LEASE_REFUSALS {
+        for _ in 1..LEASE_REFUSALS {
             assert_eq!(after(&servers, refused()), ONE, "counted from the last good answer on");
         }
         assert_eq!(after(&servers, refused()), TWO);
@@ -289,12 +295,12 @@ mod tests {
             while after(&servers, refused()) == before {
                 count += 1;
             }
-            refusals.push(count / limits::LEASE_REFUSALS);
+            refusals.push(count / LEASE_REFUSALS);
         }
         assert_eq!(refusals, [1, 1, 2, 2, 4, 4, 8, 8]);
         after(&servers, renewed(&[]));
         let before = servers.asked().place();
-        (0..limits::LEASE_REFUSALS).for_each(|_| drop(after(&servers, refused())));
+        (0..LEASE_REFUSALS).for_each(|_| drop(after(&servers, refused())));
         assert_ne!(servers.asked().place(), before, "after a good answer it is as it was");
     }
 

@@ -1,9 +1,10 @@
-//! A parser of server-sent events, bounded by [`limits::STREAM_EVENT`].
+//! A parser of server-sent events, bounded by [`STREAM_EVENT`].
 //!
 //! Accepts bytes in pieces of any size and returns complete messages. Comments are dropped; they only keep the
 //! connection alive. `retry` is ignored.
 
-use holdfast_types::limits;
+/// One message of an event stream, as the reader takes it; a whole plan is one message.
+pub(crate) const STREAM_EVENT: usize = 16 << 20;
 
 /// One message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub struct SseMessage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SseError {
     /// A message larger than the bound.
-    #[error("a message of the stream is larger than {} bytes", limits::STREAM_EVENT)]
+    #[error("a message of the stream is larger than {} bytes", STREAM_EVENT)]
     TooLarge,
     /// Bytes that are not UTF-8.
     #[error("the stream is not UTF-8")]
@@ -42,7 +43,7 @@ pub struct SseParser {
 
 impl Default for SseParser {
     fn default() -> Self {
-        Self::with_bound(limits::STREAM_EVENT)
+        Self::with_bound(STREAM_EVENT)
     }
 }
 

@@ -8,6 +8,7 @@ use crate::{
     key::{Key, sha256},
     manifest::{Digest, Manifest, list},
     part::Part,
+    repair::BACKUP_OBJECT,
     sealed::{self, Binding},
     source::{Source, reach},
     store::{ObjectError, Store},
@@ -18,7 +19,7 @@ use holdfast_log::{
     Head,
     wal::{Entries, EntriesError},
 };
-use holdfast_types::{DurationMs, Index, limits};
+use holdfast_types::{DurationMs, Index};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -270,8 +271,8 @@ impl Trail {
 }
 
 async fn fetch(store: &Store, key: &Key, cluster: &str, name: &str) -> Result<(Part, u64), ObjectError> {
-    let bytes = store.get(name, limits::BACKUP_OBJECT).await?;
-    let content = sealed::open(key, Binding { cluster, name }, &bytes, limits::BACKUP_OBJECT)
+    let bytes = store.get(name, BACKUP_OBJECT).await?;
+    let content = sealed::open(key, Binding { cluster, name }, &bytes, BACKUP_OBJECT)
         .map_err(|error| store.unopened(name, error, key.id()))?;
     let part = Part::read(content).map_err(|why| store.damaged(name, 0, why))?;
     if span(name) != Some((part.before.index, part.end.index)) {

@@ -1,7 +1,7 @@
 //! The backup key: 32 bytes in base64, from a file or the output of a command.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_types::limits;
+use holdfast_types::DurationMs;
 use ring::{digest, hkdf, hmac};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -11,6 +11,11 @@ use std::{
     process::Stdio,
 };
 use tokio::io::AsyncReadExt;
+
+/// The timeout of the command that prints the backup key.
+const KEY_COMMAND: DurationMs = DurationMs::from_secs(30);
+/// The longest text that can be a key, whitespace around it included.
+const KEY_TEXT: usize = 4 << 10;
 
 /// Names a key without giving it away.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -102,7 +107,7 @@ impl Key {
     /// Reads the key from the output of a command.
     ///
     /// # Errors
-    /// It does not run, fails, takes longer than [`limits::KEY_COMMAND`], or gives no key.
+    /// It does not run, fails, takes longer than [`KEY_COMMAND`], or gives no key.
     pub async fn from_command(program: &str, arguments: &[String]) -> Result<Self, KeyError> {
         Self::parse(&text_of_command(program, arguments).await?, || format!("`{program}`"))
     }
@@ -138,14 +143,14 @@ pub fn text_of_file(path: &Path) -> Result<Vec<u8>, KeyError> {
         return Err(KeyError::Open { path: path.into() });
     }
     let mut text = Vec::new();
-    io::Read::read_to_end(&mut io::Read::take(file, limits::KEY_TEXT as u64), &mut text).map_err(failed)?;
+    io::Read::read_to_end(&mut io::Read::take(file, KEY_TEXT as u64), &mut text).map_err(failed)?;
     Ok(text)
 }
 
 /// Reads the output of a command.
 ///
 /// # Errors
-/// It does not run, fails, or takes longer than [`limits::KEY_COMMAND`].
+/// It does not run, fails, or takes longer than [`KEY_COMMAND`].
 pub async fn text_of_command(program: &str, arguments: &[String]) -> Result<Vec<u8>, KeyError> {
     let failed = |why: String| KeyError::Command { command: program.into(), why };
     let mut command = tokio::process::Command::new(program);
@@ -154,11 +159,11 @@ pub async fn text_of_command(program: &str, arguments: &[String]) -> Result<Vec<
     let output = child.stdout.take().expect("it was asked for");
     let run = async {
         let mut text = Vec::new();
-        output.take(limits::KEY_TEXT as u64).read_to_end(&mut text).await?;
+        output.take(KEY_TEXT as u64).read_to_end(&mut text).await?;
         Ok::<_, io::Error>((text, child.wait().await?))
     };
-    match tokio::time::timeout(limits::KEY_COMMAND.into(), run).await {
-        Err(_) => Err(failed(format!("took longer than {}", limits::KEY_COMMAND))),
+    match tokio::time::timeout(KEY_COMMAND.into(), run).await {
+        Err(_) => Err(failed(format!("took longer than {}", KEY_COMMAND))),
         Ok(Err(error)) => Err(failed(format!("cannot be listened to: {error}"))),
         Ok(Ok((_, status))) if !status.success() => Err(failed(format!("failed: {status}"))),
         Ok(Ok((text, _))) => Ok(text),

@@ -49,3 +49,6 @@ pub use source::{Directory, Live, Source};
 pub use store::{ObjectError, OpenStoreError, Store};
 pub use verify::{Verified, VerifyError, newest, verify};
 pub use write::{BackupError, Done, Reuse, Sum, backup};
+
+// Limits that tests and benchmarks go by.
+pub use part::BACKUP_PART;

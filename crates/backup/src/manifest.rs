@@ -2,15 +2,18 @@
 
 use crate::{
     key::{Key, KeyId, sha256},
+    repair::BACKUP_OBJECT,
     sealed::{self, Binding},
     store::{Found, ObjectError, Store},
 };
 use bytes::Bytes;
 use holdfast_log::Head;
-use holdfast_types::{EventId, Index, NodeId, Timestamp, limits};
+use holdfast_types::{EventId, Index, NodeId, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{fmt, str::FromStr};
 
+/// The largest manifest of a backup, sealed or not.
+pub(crate) const BACKUP_MANIFEST: usize = 64 << 20;
 /// The version of the object format.
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const MANIFESTS: &str = "manifests";
@@ -200,12 +203,12 @@ impl Object {
     /// Reads the object and verifies it.
     pub(crate) async fn fetch(&self, store: &Store, key: &Key, cluster: &str) -> Result<Bytes, ObjectError> {
         let name = self.name();
-        let bytes = store.get(&name, limits::BACKUP_OBJECT).await?;
+        let bytes = store.get(&name, BACKUP_OBJECT).await?;
         if bytes.len() as u64 != self.stored {
             let why = format!("it has {} bytes where {} were written", bytes.len(), self.stored);
             return Err(store.damaged(&name, bytes.len() as u64, why));
         }
-        let content = sealed::open(key, Binding { cluster, name: &name }, &bytes, limits::BACKUP_OBJECT)
+        let content = sealed::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_OBJECT)
             .map_err(|error| store.unopened(&name, error, key.id()))?;
         if content.len() as u64 != self.plain || sha256(&content) != self.sha256.0 {
             return Err(store.damaged(&name, 0, "it is not what the manifest says"));
@@ -267,9 +270,8 @@ impl Manifest {
     /// Reads and verifies a manifest, without its objects.
     pub(crate) async fn fetch(store: &Store, key: &Key, cluster: &str, id: Id) -> Result<Self, ObjectError> {
         let name = id.object();
-        let bytes = store.get(&name, limits::BACKUP_MANIFEST).await?;
-        let text = match sealed::open(key, Binding { cluster, name: &name }, &bytes, limits::BACKUP_MANIFEST)
-        {
+        let bytes = store.get(&name, BACKUP_MANIFEST).await?;
+        let text = match sealed::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_MANIFEST) {
             Ok(text) => text,
             Err(error) => match whose(key, &name, &bytes) {
                 other @ Whose::Cluster(_) => {
@@ -354,7 +356,7 @@ pub async fn survey(store: &Store, key: &Key) -> Result<Vec<Surveyed>, ObjectErr
 
 pub(crate) async fn survey_one(store: &Store, key: &Key, id: Id) -> Result<Surveyed, ObjectError> {
     let name = id.object();
-    match store.get_dated(&name, limits::BACKUP_MANIFEST).await {
+    match store.get_dated(&name, BACKUP_MANIFEST).await {
         Ok((bytes, written)) => Ok(Surveyed { id, written, of: whose(key, &name, &bytes) }),
         Err(ObjectError::Damaged { .. }) => Ok(Surveyed { id, written: Timestamp::ZERO, of: Whose::Damaged }),
         Err(error) => Err(error),
@@ -367,13 +369,13 @@ fn whose(key: &Key, name: &str, bytes: &[u8]) -> Whose {
     struct Header {
         cluster: String,
     }
-    let text = match sealed::peek(key, bytes, limits::BACKUP_MANIFEST) {
+    let text = match sealed::peek(key, bytes, BACKUP_MANIFEST) {
         Err(sealed::OpenError::OtherKey(other)) => return Whose::Key(other),
         text => text.ok(),
     };
     let header = text.and_then(|text| serde_json::from_slice::<Header>(&text).ok());
     let proven = header.filter(|Header { cluster }| {
-        sealed::open(key, Binding { cluster, name }, bytes, limits::BACKUP_MANIFEST).is_ok()
+        sealed::open(key, Binding { cluster, name }, bytes, BACKUP_MANIFEST).is_ok()
     });
     proven.map_or(Whose::Damaged, |header| Whose::Cluster(header.cluster))
 }

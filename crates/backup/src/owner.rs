@@ -20,8 +20,14 @@ use crate::{
     store::{Found, ObjectError, Put, Store},
 };
 use holdfast_rt::{OsRandom, Random};
-use holdfast_types::{Timestamp, limits};
+use holdfast_types::{DurationMs, Timestamp, limits};
 
+/// How long a cluster that claims a backup destination waits for competing claims to be withdrawn.
+const CLAIM_WAIT: DurationMs = DurationMs::from_secs(10);
+/// The timeout for claiming a place for backups; well below [`CLAIM_ENDS`].
+const CLAIM: DurationMs = DurationMs::from_secs(600);
+/// Older claims are ignored: their server was killed.
+pub(crate) const CLAIM_ENDS: DurationMs = DurationMs::from_secs(3600);
 const CLUSTER: &str = "cluster";
 const CLAIMS: &str = "claims";
 const TITLE: &str = "holdfast backup\nversion 1\n";
@@ -90,7 +96,7 @@ impl Store {
         if let Some(newest) = list(self).await?.pop() {
             Manifest::fetch(self, key, cluster, newest.id).await?;
         }
-        match tokio::time::timeout(limits::CLAIM.into(), self.compete(key, cluster)).await {
+        match tokio::time::timeout(CLAIM.into(), self.compete(key, cluster)).await {
             Ok(done) => done,
             Err(late) => {
                 let source = object_store::Error::Generic { store: "claim", source: late.into() };
@@ -126,7 +132,7 @@ impl Store {
 
     /// Waits until no other cluster has a claim.
     async fn outlast(&self, claim: &str, cluster: &str) -> Result<(), ObjectError> {
-        let deadline = tokio::time::Instant::now() + limits::CLAIM_WAIT.into();
+        let deadline = tokio::time::Instant::now() + CLAIM_WAIT.into();
         loop {
             let claims = self.list(CLAIMS).await?;
             let late = tokio::time::Instant::now() >= deadline;
@@ -157,7 +163,7 @@ impl Store {
     ) -> Result<Option<(String, Owner)>, ObjectError> {
         for found in claims {
             // On stores without deletion, a withdrawn claim is an empty object.
-            if found.bytes == 0 || found.written.plus(limits::CLAIM_ENDS) < own.written {
+            if found.bytes == 0 || found.written.plus(CLAIM_ENDS) < own.written {
                 continue;
             }
             match self.marked(&found.name).await {

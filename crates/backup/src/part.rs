@@ -13,8 +13,10 @@ use holdfast_log::{
     Head,
     wal::{Entries, EntriesError, ExportedEntry},
 };
-use holdfast_types::{Index, limits};
+use holdfast_types::Index;
 
+/// Approximate bytes of log entries in one backup object; exceeded by at most one batch.
+pub const BACKUP_PART: usize = 8 << 20;
 const MAGIC: &[u8; 8] = b"HFPART\0\x01";
 const HEADER: usize = 8 + 2 * Head::BYTES;
 
@@ -39,7 +41,7 @@ impl Part {
     ) -> Result<Option<Self>, EntriesError> {
         let before = entries.head();
         let mut content = vec![0; HEADER];
-        while content.len() < limits::BACKUP_PART {
+        while content.len() < BACKUP_PART {
             let Some(entry) = entries.next(until)? else { break };
             entry.put(&mut content);
             each(&entries.head())?;
@@ -51,7 +53,7 @@ impl Part {
         content[..8].copy_from_slice(MAGIC);
         content[8..8 + Head::BYTES].copy_from_slice(&before.to_bytes());
         content[8 + Head::BYTES..HEADER].copy_from_slice(&end.to_bytes());
-        let full = content.len() >= limits::BACKUP_PART;
+        let full = content.len() >= BACKUP_PART;
         Ok(Some(Self { before, end, content: content.into(), full }))
     }
 
@@ -64,7 +66,7 @@ impl Part {
             Head::from_bytes(content[at..at + Head::BYTES].try_into().expect("a range as long as a head"))
         };
         let (before, end) = (head(8), head(8 + Head::BYTES));
-        let full = content.len() >= limits::BACKUP_PART;
+        let full = content.len() >= BACKUP_PART;
         Ok(Self { before, end, content, full })
     }
 
@@ -120,7 +122,7 @@ pub(crate) enum Walk {
 pub(crate) fn pieces(content: Vec<u8>) -> impl Iterator<Item = Bytes> {
     let mut rest = Bytes::from(content);
     std::iter::from_fn(move || {
-        let size = rest.len().min(limits::BACKUP_PART);
+        let size = rest.len().min(BACKUP_PART);
         (size > 0).then(|| rest.split_to(size))
     })
 }

@@ -9,8 +9,11 @@ use crate::{
     write::Sum,
 };
 use holdfast_rt::Clock;
-use holdfast_types::{DurationMs, limits};
+use holdfast_types::DurationMs;
 use std::{collections::BTreeSet, num::NonZeroUsize};
+
+/// Archived parts younger than this are not pruned: they are being verified.
+const ARCHIVE_GRACE: DurationMs = DurationMs::from_secs(60);
 
 /// What is left, and what is gone.
 #[derive(Clone, Debug)]
@@ -68,7 +71,7 @@ pub async fn prune(
     for part in &archived {
         if let (Some(covered), Some((_, last))) = (covered, span(&part.name))
             && last <= covered
-            && part.written.plus(grace.min(limits::ARCHIVE_GRACE)) <= now
+            && part.written.plus(grace.min(ARCHIVE_GRACE)) <= now
         {
             store.remove(&part.name).await?;
             gone.add(part.bytes);

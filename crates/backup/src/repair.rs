@@ -13,6 +13,7 @@
 use crate::{
     archive::LOG,
     key::{Key, sha256},
+    manifest::BACKUP_MANIFEST,
     manifest::{Id, MANIFESTS, Manifest, OBJECTS, Surveyed, Whose, survey},
     owner::Owner,
     sealed::{self, Binding},
@@ -21,9 +22,11 @@ use crate::{
     write::Sum,
 };
 use bytes::Bytes;
-use holdfast_types::{Timestamp, limits};
+use holdfast_types::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The largest object of a backup besides its manifest, sealed or not.
+pub(crate) const BACKUP_OBJECT: usize = 2 * (crate::BACKUP_PART + holdfast_types::limits::BATCH_BYTES);
 /// Where the backups of others go.
 const OTHERS: &str = "others";
 
@@ -239,7 +242,7 @@ async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<Str
 /// Moves what was archived of others.
 async fn parts(store: &Store, key: &Key, others: &[Share], copied: &mut Sum) -> Result<(), ObjectError> {
     for found in store.list(LOG).await? {
-        let Some(bytes) = here(store.get(&found.name, limits::BACKUP_OBJECT).await)? else { continue };
+        let Some(bytes) = here(store.get(&found.name, BACKUP_OBJECT).await)? else { continue };
         let Some(share) = others.iter().find(|share| is_of(key, &share.of, &found.name, &bytes)) else {
             continue;
         };
@@ -251,9 +254,7 @@ async fn parts(store: &Store, key: &Key, others: &[Share], copied: &mut Sum) -> 
 
 fn is_of(key: &Key, whose: &Whose, name: &str, bytes: &[u8]) -> bool {
     match whose {
-        Whose::Cluster(cluster) => {
-            sealed::open(key, Binding { cluster, name }, bytes, limits::BACKUP_OBJECT).is_ok()
-        }
+        Whose::Cluster(cluster) => sealed::open(key, Binding { cluster, name }, bytes, BACKUP_OBJECT).is_ok(),
         Whose::Key(other) => sealed::key_of(bytes) == Some(*other),
         Whose::Damaged => false,
     }
@@ -261,7 +262,7 @@ fn is_of(key: &Key, whose: &Whose, name: &str, bytes: &[u8]) -> bool {
 
 /// Copies and verifies an object, unless it already exists. A missing object is skipped.
 async fn copy(from: &Store, to: &Store, name: &str, copied: &mut Sum) -> Result<(), ObjectError> {
-    let limit = if name.starts_with(MANIFESTS) { limits::BACKUP_MANIFEST } else { limits::BACKUP_OBJECT };
+    let limit = if name.starts_with(MANIFESTS) { BACKUP_MANIFEST } else { BACKUP_OBJECT };
     let Some(size) = from.size(name).await? else { return Ok(()) };
     if to.size(name).await? == Some(size) {
         return Ok(());

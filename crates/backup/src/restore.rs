@@ -24,9 +24,12 @@ use holdfast_log::{
     wal::{NewLog, NewLogError, OpenError, Options, Wal},
 };
 use holdfast_rt::{Clock, Disk, DiskError};
-use holdfast_types::{ByteSize, DurationMs, EventId, NodeId, Timestamp, limits};
+use holdfast_types::{ByteSize, DurationMs, EventId, NodeId, Timestamp};
 use ring::digest;
 use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};
+
+/// A drill aborts rather than leave less free space than this.
+const DRILL_LEAVES: ByteSize = ByteSize::from_mib(256);
 
 /// How far a restore goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +100,7 @@ pub enum RestoreError {
     },
     /// There is not enough space for a drill.
     #[error(
-        "{} has {free} free, and a drill leaves {}: give it another directory", dir.display(), limits::DRILL_LEAVES
+        "{} has {free} free, and a drill leaves {}: give it another directory", dir.display(), DRILL_LEAVES
     )]
     NoRoom {
         /// Where it restores to.
@@ -425,7 +428,7 @@ const PAGE: usize = 4096;
 
 /// Tests the newest backup: restores it and the archive into a temporary directory within `scratch`, opens
 /// the log, passes every event to `fold`, and removes the directory. Leftovers of an interrupted drill are
-/// removed first. [`limits::DRILL_LEAVES`] of the disk stay free.
+/// removed first. [`DRILL_LEAVES`] of the disk stay free.
 ///
 /// # Errors
 /// It cannot be restored; so this backup is worth nothing.
@@ -444,7 +447,7 @@ pub async fn drill(
     let node = NodeId::from_u128(1);
     let cluster = format!("a drill at {started}");
     let identity = NewIdentity { cluster, node };
-    let room = Room { disk: Arc::clone(&disk), dir: &dir.0, leaves: limits::DRILL_LEAVES };
+    let room = Room { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_LEAVES };
     let restored = restore_into(store, key, None, room, To::Last, &identity, |_| None).await?;
     let (wal, _) = Wal::open(disk, &dir.0, Options::default())?;
     let mut read_back = Fingerprinter::default();

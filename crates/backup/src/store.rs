@@ -9,7 +9,7 @@
 //! others/<cluster>/…             the same once more, of a cluster that used this place by mistake
 //! ```
 
-use crate::{key::KeyId, manifest::Whose, sealed};
+use crate::{key::KeyId, manifest::Whose, owner::CLAIM_ENDS, sealed};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use holdfast_store::Location;
@@ -105,7 +105,7 @@ pub enum ObjectError {
     #[error(
         "cluster {by} claims {store} at the same time (since {since}): give each cluster a directory or prefix \
          of its own. If there is no such cluster any more, its claim ends after {}",
-        limits::CLAIM_ENDS
+        CLAIM_ENDS
     )]
     Claimed {
         /// Where.

@@ -13,12 +13,15 @@ use crate::document::Document;
 use holdfast_api::{ValueRow, exact_json};
 use holdfast_formats::{Annotated, Format};
 use holdfast_rt::{Disk, DiskError};
-use holdfast_types::{ConfigKey, EventId, NamespacePath, ValueKind, limits};
+use holdfast_types::{ConfigKey, EventId, NamespacePath, ValueKind};
 use serde_json::Value;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+
+/// The largest bootstrap file.
+const CONFIG_BOOTSTRAP: u64 = 8 << 20;
 
 /// The bootstrap file is none.
 #[derive(Debug, thiserror::Error)]
@@ -47,8 +50,8 @@ pub(crate) fn read(
 ) -> Result<Document, BootstrapError> {
     let unsound = |why: String| BootstrapError::Unsound { path: path.to_owned(), why };
     let size = disk.open_read(path)?.size()?;
-    if size > limits::CONFIG_BOOTSTRAP {
-        return Err(unsound(format!("it has {size} bytes; {} is the most", limits::CONFIG_BOOTSTRAP)));
+    if size > CONFIG_BOOTSTRAP {
+        return Err(unsound(format!("it has {size} bytes; {} is the most", CONFIG_BOOTSTRAP)));
     }
     let bytes = disk.read(path)?;
     let text = std::str::from_utf8(&bytes).map_err(|error| unsound(error.to_string()))?;

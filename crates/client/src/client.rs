@@ -4,6 +4,7 @@ use crate::{
     bootstrap::{self, BootstrapError},
     cache::{Cache, Found, Of},
     document::{Change, Document},
+    follow::CONFIG_KEEP_SPACING,
     follow::{Follower, Publisher, confirmed},
     heartbeat::Heartbeat,
     server::Server,
@@ -22,6 +23,13 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
+
+/// Changes that a reader in a client may be behind; more are merged into one.
+pub const CONFIG_CHANGES: usize = 256;
+/// How often a client records on disk that its cache is still current.
+const CONFIG_KEEP_NOTE: DurationMs = DurationMs::from_secs(60);
+/// The default age at which an unconfirmed cache is stale.
+const CONFIG_STALE: DurationMs = DurationMs::from_secs(300);
 
 /// Settings of a client.
 #[derive(Clone, Debug)]
@@ -60,7 +68,7 @@ impl Settings {
             quiet: DurationMs::from_ms(0),
             cache: None,
             bootstrap: None,
-            stale_after: limits::CONFIG_STALE,
+            stale_after: CONFIG_STALE,
         }
     }
 }
@@ -138,7 +146,7 @@ impl Client {
             step: 0,
         };
         let known = Arc::new(watch::Sender::new(known));
-        let feed = broadcast::Sender::new(limits::CONFIG_CHANGES);
+        let feed = broadcast::Sender::new(CONFIG_CHANGES);
         let trouble = Arc::new(watch::Sender::new(None));
         let heartbeat = Heartbeat {
             client: settings.client.clone(),
@@ -240,11 +248,11 @@ struct CacheWriter {
 impl CacheWriter {
     async fn run(&mut self) {
         loop {
-            let changed = timeout(limits::CONFIG_KEEP_NOTE.into(), self.known.changed()).await;
+            let changed = timeout(CONFIG_KEEP_NOTE.into(), self.known.changed()).await;
             if matches!(changed, Ok(Err(_))) || self.cache.is_none() {
                 return std::future::pending().await;
             }
-            self.keep(limits::CONFIG_KEEP_NOTE).await;
+            self.keep(CONFIG_KEEP_NOTE).await;
         }
     }
 
@@ -273,7 +281,7 @@ impl CacheWriter {
         }
         // Changes within this time are written together.
         if note > DurationMs::from_ms(0) {
-            sleep(limits::CONFIG_KEEP_SPACING.into()).await;
+            sleep(CONFIG_KEEP_SPACING.into()).await;
         }
     }
 }

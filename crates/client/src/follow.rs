@@ -19,6 +19,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+/// The minimum interval between writes of a client's disk cache.
+pub(crate) const CONFIG_KEEP_SPACING: DurationMs = DurationMs::from_secs(1);
+
 /// What is called with each change.
 pub(crate) type OnChange = Box<dyn FnMut(&Change) + Send>;
 
@@ -302,9 +305,9 @@ impl Follower {
         loop {
             let began = Instant::now();
             let brought = self.page(server, Wait::ForNews).await?;
-            if brought == 0 && began.elapsed() < Duration::from(limits::CONFIG_KEEP_SPACING) {
+            if brought == 0 && began.elapsed() < Duration::from(CONFIG_KEEP_SPACING) {
                 // Limits the rate if the server does not wait.
-                sleep(limits::CONFIG_KEEP_SPACING.into()).await;
+                sleep(CONFIG_KEEP_SPACING.into()).await;
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Heartbeats: a client reports its release and its health. Staged releases depend on them.
 
 use crate::{
+    follow::CONFIG_KEEP_SPACING,
     server::Server,
     snapshot::{Known, Source},
 };
@@ -11,6 +12,9 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
+
+/// The timeout of an exiting client's last heartbeat.
+const CONFIG_FAREWELL: DurationMs = DurationMs::from_secs(2);
 
 /// Sends heartbeats on changes and at intervals.
 pub(crate) struct Heartbeat {
@@ -38,7 +42,7 @@ impl Heartbeat {
         while self.is_live().await {
             let release = self.say(limits::CONFIG_ANSWER.into()).await;
             // Limits the rate.
-            sleep(limits::CONFIG_KEEP_SPACING.into()).await;
+            sleep(CONFIG_KEEP_SPACING.into()).await;
             let another = self.known.wait_for(|known| known.document.release != release);
             tokio::select! {
                 _ = another => {}
@@ -61,7 +65,7 @@ impl Heartbeat {
         };
         if !is_heard {
             // A server that does not respond must leave time for the others.
-            let each = Duration::from(limits::CONFIG_FAREWELL) / self.servers.len().max(1) as u32;
+            let each = Duration::from(CONFIG_FAREWELL) / self.servers.len().max(1) as u32;
             self.say(each).await;
         }
     }

@@ -39,3 +39,6 @@ pub use read::{Answer, ReadError};
 pub use server::{News, Remote, Server};
 /// The types of requests, responses and settings.
 pub use {holdfast_api as api, holdfast_types as types};
+
+// Limits that tests and benchmarks go by.
+pub use client::CONFIG_CHANGES;

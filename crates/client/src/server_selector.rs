@@ -14,6 +14,15 @@ use holdfast_types::{DurationMs, limits};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The first wait before such a client asks a server again that failed; doubles each time.
+const CONFIG_RETRY_MIN: DurationMs = DurationMs::from_ms(100);
+/// Consecutive failures after which a server is skipped for at least [`CONFIG_BREAKER_REST`].
+const CONFIG_BREAKER: u32 = 3;
+/// See [`CONFIG_BREAKER`].
+const CONFIG_BREAKER_REST: DurationMs = DurationMs::from_secs(2);
+/// The jitter over which clients that lost a server together connect to the next one.
+const CONFIG_SPREAD: DurationMs = DurationMs::from_ms(300);
+
 /// The state of all servers.
 #[derive(Debug)]
 pub(crate) struct ServerSelector {
@@ -97,7 +106,7 @@ impl ServerSelector {
     /// Limits the backoff while the client has no values at all.
     pub(crate) fn shorten_backoff(&mut self, place: usize) {
         let failures = &mut self.servers[place].failures;
-        *failures = (*failures).min(limits::CONFIG_BREAKER - 1);
+        *failures = (*failures).min(CONFIG_BREAKER - 1);
     }
 
     /// The server has failed: the next one is tried.
@@ -105,9 +114,9 @@ impl ServerSelector {
         let was_good = self.servers[place].failures == 0;
         let found = &mut self.servers[place];
         found.failures = found.failures.saturating_add(1);
-        let doubled = limits::CONFIG_RETRY_MIN.as_ms() << found.failures.min(16);
-        let least = match found.failures >= limits::CONFIG_BREAKER {
-            true => limits::CONFIG_BREAKER_REST.as_ms(),
+        let doubled = CONFIG_RETRY_MIN.as_ms() << found.failures.min(16);
+        let least = match found.failures >= CONFIG_BREAKER {
+            true => CONFIG_BREAKER_REST.as_ms(),
             false => 0,
         };
         let wait = DurationMs::from_ms(doubled.clamp(least, limits::CONFIG_RETRY_MAX.as_ms()));
@@ -115,7 +124,7 @@ impl ServerSelector {
         self.at = (place + 1) % self.servers.len();
         if was_good {
             let part = (random.u128() % 1024) as u32;
-            self.paused_until = now + Duration::from(limits::CONFIG_SPREAD) * part / 1024;
+            self.paused_until = now + Duration::from(CONFIG_SPREAD) * part / 1024;
         }
     }
 }

@@ -538,7 +538,7 @@ async fn whoever_listens_too_slowly_is_told_all_of_it_as_one_change() {
     let running = begin(open(settings(None), &[server], &clock()));
     reaches(&running.config, 1).await;
     let mut changes = running.config.changes();
-    let most = holdfast_types::limits::CONFIG_CHANGES as u64;
+    let most = holdfast_client::CONFIG_CHANGES as u64;
     for number in 0..2 * most {
         history.write(&format!("key{}", number % 10));
     }

@@ -32,7 +32,9 @@ use axum::{
     routing::{get, post},
 };
 use holdfast_server::{Http, browser::audit_forms};
-use holdfast_types::limits;
+
+// Limits that tests and benchmarks go by.
+pub use submit::FORM_BODY;
 
 /// What all handlers share.
 #[derive(Clone)]
@@ -57,7 +59,7 @@ pub fn router(http: Http, api: Router) -> Router {
         .route("/do/{action}", get(submit::reloaded).post(submit::submit))
         .route(pages::events::LIVE, get(pages::events::live))
         .merge(pages::router())
-        .layer(DefaultBodyLimit::max(limits::FORM_BODY))
+        .layer(DefaultBodyLimit::max(FORM_BODY))
         .layer(middleware::from_fn_with_state(http, audit_forms))
         .with_state(Console { pages, ..console });
     session_path::router(console.clone()).merge(console).route("/assets/{name}", get(assets::show))

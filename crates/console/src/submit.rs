@@ -16,9 +16,14 @@ use axum::{
 };
 use holdfast_api::{Code, ConfirmedBy, Outcome, Problem, routes};
 use holdfast_server::browser::{Browser, FormOutcome, read_form};
-use holdfast_types::{ValueKind, limits};
+use holdfast_types::ValueKind;
 use maud::Markup;
 use serde_json::Value;
+
+/// The body of a form of the web page.
+pub const FORM_BODY: usize = 64 << 10;
+/// The same of a form into which a value is typed. Browsers send one byte as up to three, and a line break as six.
+const FORM_VALUE: usize = FORM_BODY + 6 * holdfast_types::limits::CONFIG_VALUE;
 
 /// `POST /do/{action}`
 pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: Request) -> Response {
@@ -27,7 +32,7 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         return page.render("Not found", Refresh::Never, Err(problem.into()));
     };
     let (parts, body) = request.into_parts();
-    let limit = if action.takes_value() { limits::FORM_VALUE } else { limits::FORM_BODY };
+    let limit = if action.takes_value() { FORM_VALUE } else { FORM_BODY };
     let mut form = match read_form(limit, &parts.headers, body).await {
         Ok(fields) => FormData(fields),
         Err(problem) => return incomplete(&page, action, *problem),

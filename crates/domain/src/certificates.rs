@@ -29,6 +29,13 @@ use std::{
     sync::Arc,
 };
 
+/// Names in the uploaded certificates of one org.
+const UPLOADED_NAMES: usize = 1000;
+/// A certificate expires soon in the last sixth of its lifetime, but not earlier than this before its end.
+const CERTIFICATE_WARNING: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
+/// How long edges answer a challenge that is not withdrawn.
+pub const CHALLENGE_KEPT: DurationMs = DurationMs::from_secs(15 * 60);
+
 /// A certificate with its sealed key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
@@ -47,7 +54,7 @@ pub struct Certificate {
 pub enum Age {
     /// It has time left.
     Valid,
-    /// It should have been renewed by now: see [`limits::CERTIFICATE_WARNING`].
+    /// It should have been renewed by now: see [`CERTIFICATE_WARNING`].
     Expiring,
     /// Its time is over.
     Expired,
@@ -56,7 +63,7 @@ pub enum Age {
 impl Age {
     /// The age of a certificate at a time.
     pub fn of(facts: &Facts, now: Timestamp) -> Self {
-        let warning = DurationMs::from_ms(facts.lifetime().as_ms() / 6).min(limits::CERTIFICATE_WARNING);
+        let warning = DurationMs::from_ms(facts.lifetime().as_ms() / 6).min(CERTIFICATE_WARNING);
         match facts.not_after.since(now) {
             left if left.as_ms() == 0 => Self::Expired,
             left if left <= warning => Self::Expiring,
@@ -196,7 +203,7 @@ fn upload(state: &State, org: OrgId, certificate: &Arc<Certificate>) -> Result<D
     let Facts { names, not_after, .. } = &certificate.facts;
     let kept = state.certificates.uploaded.keys().filter(|(of, _)| *of == org).map(|(_, name)| name);
     let count = kept.chain(names).collect::<BTreeSet<_>>().len();
-    at_most("names in the uploaded certificates of an org", count, limits::UPLOADED_NAMES)?;
+    at_most("names in the uploaded certificates of an org", count, UPLOADED_NAMES)?;
     let of_others = state.routes.values().filter(|route| state.org_of(route.env) != Some(org));
     for theirs in of_others.filter_map(|route| route.matches.host()) {
         if let Some(name) = names.iter().find(|name| name.overlaps(&theirs)) {
@@ -265,7 +272,7 @@ fn tidying(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
         }));
     }
     for ((org, host), (_, since)) in &stored.challenges {
-        if now.since(*since) >= limits::CHALLENGE_KEPT || !state.needs_acme(*org, host) {
+        if now.since(*since) >= CHALLENGE_KEPT || !state.needs_acme(*org, host) {
             events.push(CertificateEvent::Challenged {
                 org: *org,
                 host: host.clone(),

@@ -77,3 +77,21 @@ pub use scheduler::{Alert, SchedulerCommand, SchedulerEvent};
 pub use state::State;
 pub use tokens::{NewToken, TokenCommand};
 pub use users::UserCommand;
+
+// Limits that tests and benchmarks go by.
+pub use certificates::CHALLENGE_KEPT;
+pub use cluster::adoption::ADOPTED_LOGS;
+pub use cluster::decide::ACT_CHARS;
+pub use cluster::decide::ADDRESS_CHARS;
+pub use config::CONFIG_SCHEMA;
+pub use config::SECRET_SEAL;
+pub use config::decide::CONFIG_REQUIRED;
+pub use config::decide::CONFIG_SCHEMA_WORK;
+pub use config::decide::CONFIG_SCHEMAS_READ;
+pub use plan::PLACEMENT_RETRY;
+pub use plan::PLAN_STEPS;
+pub use plan::VERDICTS;
+pub use scheduler::MOVE_WINDOW;
+pub use secrets::state::SECRET_VERSIONS;
+pub use users::decide::PASSWORD_HASH;
+pub use webhooks::WEBHOOK_SUSPEND_AFTER;

@@ -20,6 +20,9 @@ use std::{
     net::SocketAddr,
 };
 
+/// Releases of an environment whose images its nodes keep, the one that serves among them.
+const IMAGES_KEPT: usize = 4;
+
 /// The plan of a node; `None` for an unknown node. `identity` is that of this log.
 pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> {
     let generation = state.plan_generation(id)?;
@@ -64,7 +67,7 @@ fn kept_images(state: &State, node: NodeId) -> BTreeSet<Digest> {
     let promoted = here.iter().filter_map(|env| state.envs.get(env)).flat_map(|env| {
         let mut latest: Vec<ReleaseId> = Vec::new();
         for release in env.promoted.iter().rev() {
-            if !latest.contains(release) && latest.len() < limits::IMAGES_KEPT {
+            if !latest.contains(release) && latest.len() < IMAGES_KEPT {
                 latest.push(*release);
             }
         }

@@ -10,6 +10,9 @@ use std::{
     sync::Arc,
 };
 
+/// The least time that a new leader gives nodes to find it.
+pub(crate) const LEASE_FAILOVER: DurationMs = DurationMs::from_secs(20);
+
 /// State outside the log: leases and acknowledgements. Not events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
@@ -76,10 +79,10 @@ impl Observed {
         self.node_lease.unwrap_or(limits::NODE_LEASE)
     }
 
-    /// When the lease of a role ends. A role that has not found this leader yet gets [`limits::LEASE_FAILOVER`].
+    /// When the lease of a role ends. A role that has not found this leader yet gets [`LEASE_FAILOVER`].
     pub fn expiry(&self, role: Option<&RoleStatus>) -> Timestamp {
         let lease = self.lease();
-        let own = if role.is_some() { lease } else { lease.max(limits::LEASE_FAILOVER) };
+        let own = if role.is_some() { lease } else { lease.max(LEASE_FAILOVER) };
         self.last(role).plus(own).max(self.resumed.plus(lease))
     }
 

@@ -9,10 +9,15 @@ use crate::{
     secrets::Sealed,
     state::State,
 };
-use holdfast_types::{OrgId, Timestamp, limits};
+use holdfast_types::{OrgId, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+
+/// Registries at which one org is logged in.
+const REGISTRY_LOGINS: usize = 100;
+/// The name of a registry, and that of its user.
+const REGISTRY_NAME: usize = 255;
 
 /// Events of registry logins. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,9 +66,9 @@ pub(crate) fn decide(state: &State, command: &RegistryCommand) -> Result<Decisio
                 return Err(Rejection::NotUpgraded);
             }
             let others = state.logins.of(*org).filter(|(known, _)| *known != registry).count();
-            at_most("logins of an org at registries", others + 1, limits::REGISTRY_LOGINS)?;
+            at_most("logins of an org at registries", others + 1, REGISTRY_LOGINS)?;
             let longest = registry.len().max(username.len());
-            at_most("bytes of a registry's or a user's name", longest, limits::REGISTRY_NAME)?;
+            at_most("bytes of a registry's or a user's name", longest, REGISTRY_NAME)?;
             let (org, registry, username) = (*org, registry.clone(), username.clone());
             let summary = format!("logged in at {registry} as {username}");
             (RegistryEvent::LoggedIn { org, registry, username, sealed: sealed.clone() }, summary)

@@ -8,8 +8,13 @@ use crate::{
     state::{Holder, State},
     users::decide::{check_role, find_user, opens_as_owner, owners},
 };
-use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId, limits};
+use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
+
+/// Valid tokens of one user.
+const TOKENS_OF_A_PERSON: usize = 50;
+/// Scopes of one service principal.
+const SCOPES: usize = 32;
 
 /// A new token. The caller keeps the secret; the log gets its hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,9 +91,9 @@ fn issue(
                 return Err(missing(format!("user {id}")));
             }
             let count = state.tokens.values().filter(own).count() + 1;
-            at_most(format!("tokens of user {}", person.name), count, limits::TOKENS_OF_A_PERSON)?;
+            at_most(format!("tokens of user {}", person.name), count, TOKENS_OF_A_PERSON)?;
         }
-        Holder::Service(scopes) => at_most("scopes of one token", scopes.len(), limits::SCOPES)?,
+        Holder::Service(scopes) => at_most("scopes of one token", scopes.len(), SCOPES)?,
     }
     let token = TokenId::from_parts(context.now, context.dice(0));
     let NewToken { name, hash, expires } = new.clone();

@@ -30,6 +30,19 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// Webhooks of one org.
+const WEBHOOKS: usize = 32;
+/// The longest URL of a webhook.
+const WEBHOOK_URL: usize = 2048;
+/// Kinds of events that one webhook names.
+const WEBHOOK_KINDS: usize = 32;
+/// Events that wait for one webhook; past it the oldest is given up.
+const WEBHOOK_WAITING: usize = 10_000;
+/// Events that were given up and are remembered for one webhook, to be sent again.
+const WEBHOOK_DEAD: usize = 1_000;
+/// Events that were given up in a row, after which a webhook is suspended.
+pub const WEBHOOK_SUSPEND_AFTER: u32 = 3;
+
 /// A notification channel: a webhook that gets alerts instead of events of configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Channel {
@@ -225,7 +238,7 @@ impl Webhook {
 
     fn wait(&mut self, event: EventId) {
         self.waiting.insert(event);
-        if self.waiting.len() > limits::WEBHOOK_WAITING {
+        if self.waiting.len() > WEBHOOK_WAITING {
             self.waiting.remove_min();
             self.forgotten += 1;
         }
@@ -259,7 +272,7 @@ impl Webhook {
             self.waiting.remove(&gone.event);
             self.given_up.insert(gone.event, gone.clone());
             self.in_a_row += 1;
-            if self.given_up.len() > limits::WEBHOOK_DEAD {
+            if self.given_up.len() > WEBHOOK_DEAD {
                 let oldest = self.given_up.get_min().map(|(event, _)| *event);
                 oldest.map(|event| self.given_up.remove(&event));
                 self.forgotten += 1;
@@ -474,7 +487,7 @@ fn create(
 ) -> Result<Decision, Rejection> {
     let is_taken = state.webhooks.names.contains_key(&(org, name.clone()));
     check_new(state, org, ("webhook", is_taken), name, url)?;
-    at_most("kinds of events of a webhook", kinds.len(), limits::WEBHOOK_KINDS)?;
+    at_most("kinds of events of a webhook", kinds.len(), WEBHOOK_KINDS)?;
     let is_in = |kind: &str, wanted: &str| {
         kind == wanted || kind.split_once('.').is_some_and(|(family, _)| family == wanted)
     };
@@ -506,8 +519,8 @@ fn check_new(
         return Err(Rejection::NameTaken { what, name: name.clone() });
     }
     let count = state.webhooks.all.values().filter(|found| found.org == org).count();
-    at_most("webhooks and channels of an org", count + 1, limits::WEBHOOKS)?;
-    at_most("bytes of a webhook's URL", url.len(), limits::WEBHOOK_URL)
+    at_most("webhooks and channels of an org", count + 1, WEBHOOKS)?;
+    at_most("bytes of a webhook's URL", url.len(), WEBHOOK_URL)
 }
 
 fn create_channel(
@@ -564,8 +577,7 @@ fn serve(
     let summary =
         format!("{} of {} events reached {}", delivered.len(), delivered.len() + given_up.len(), found.name);
     let mut events = vec![Event::Webhook(WebhookEvent::Served { webhook, delivered, given_up })];
-    if let Some(why) = last.filter(|_| in_a_row >= limits::WEBHOOK_SUSPEND_AFTER && found.suspended.is_none())
-    {
+    if let Some(why) = last.filter(|_| in_a_row >= WEBHOOK_SUSPEND_AFTER && found.suspended.is_none()) {
         let why = format!("{in_a_row} events in a row were not delivered, the last one because {why}").into();
         events.push(Event::Webhook(WebhookEvent::Suspended { webhook, why }));
     }

@@ -2,7 +2,7 @@
 //!
 //! A request never waits for its line. Each agent has a bounded queue, and a task while that has lines.
 
-use holdfast_types::{InstanceId, access_log, limits};
+use holdfast_types::{DurationMs, InstanceId, access_log, limits};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -19,6 +19,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::task::TaskTracker;
+
+/// How long an edge tries to send a batch. An agent restarts in less.
+const ACCESS_LOG_WAIT: DurationMs = DurationMs::from_secs(15);
+/// How long an edge that stops waits until its last lines are sent.
+const ACCESS_LOG_FLUSH: DurationMs = DurationMs::from_secs(1);
 
 /// The access logs of an edge.
 #[derive(Debug, Default)]
@@ -74,7 +79,7 @@ impl AccessLog {
     /// Waits a moment until the last lines are sent. For an edge that stops.
     pub(crate) async fn flush(&self) {
         self.senders.close();
-        timeout(limits::ACCESS_LOG_FLUSH.into(), self.senders.wait()).await.ok();
+        timeout(ACCESS_LOG_FLUSH.into(), self.senders.wait()).await.ok();
     }
 }
 
@@ -98,7 +103,7 @@ impl Queues {
                     sleep(limits::ACCESS_LOG_PAUSE.into()).await;
                 }
             };
-            let sent = timeout(limits::ACCESS_LOG_WAIT.into(), attempts).await;
+            let sent = timeout(ACCESS_LOG_WAIT.into(), attempts).await;
             if let Ok(refused) = sent {
                 self.drop_lines(refused.into());
             } else {

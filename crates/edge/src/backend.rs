@@ -21,7 +21,7 @@ use crate::{
     routing_table::{RouteCounters, Table},
 };
 use holdfast_types::{
-    InstanceId, RouteId, limits,
+    DurationMs, InstanceId, RouteId,
     plan::{Backend, EdgePlan},
 };
 use std::{
@@ -36,6 +36,13 @@ use std::{
     },
 };
 use tokio::sync::Notify;
+
+/// How long an edge waits for one backend to accept.
+pub(crate) const BACKEND_CONNECT: DurationMs = DurationMs::from_secs(2);
+/// How long a backend that refused a connection is ejected.
+const BACKEND_EJECT: DurationMs = DurationMs::from_secs(1);
+/// Instances that left the plan and whose counters an edge still shows.
+pub(crate) const EDGE_RETIRED: usize = 1024;
 
 /// The backends and counters that outlive tables.
 #[derive(Debug)]
@@ -100,7 +107,7 @@ impl Backends {
     }
 
     /// Forgets what the new table does not use. The counters of an instance are kept until
-    /// [`limits::EDGE_RETIRED`] others have left after it, and while a connection to it is open.
+    /// [`EDGE_RETIRED`] others have left after it, and while a connection to it is open.
     pub fn forget_unused(&mut self, plan: &EdgePlan, table: &Table) {
         let used: BTreeSet<InstanceId> = table.instances().collect();
         self.routes.retain(|route, _| plan.routes.contains_key(route));
@@ -113,7 +120,7 @@ impl Backends {
         for (id, counters) in &self.instances {
             counters.is_retired.store(!used.contains(id), SeqCst);
         }
-        let mut excess = self.retired.len().saturating_sub(limits::EDGE_RETIRED);
+        let mut excess = self.retired.len().saturating_sub(EDGE_RETIRED);
         let instances = &mut self.instances;
         self.retired.retain(|instance| {
             let is_idle = instances.get(instance).is_none_or(|counters| counters.open() == 0);
@@ -262,7 +269,7 @@ impl Target {
         if until == 0 {
             return Admission::Healthy;
         }
-        let trial_ends = now_ms + limits::BACKEND_CONNECT.as_ms() + 1;
+        let trial_ends = now_ms + BACKEND_CONNECT.as_ms() + 1;
         let is_trial = now_ms >= until
             && self.ejected_until.compare_exchange(until, trial_ends, Relaxed, Relaxed).is_ok();
         if is_trial { Admission::Trial } else { Admission::Ejected }
@@ -276,7 +283,7 @@ impl Target {
     /// Notes that it refused a connection. Returns whether it was healthy until now.
     pub fn refused(&self, now_ms: u64) -> bool {
         self.counters.refused.fetch_add(1, Relaxed);
-        self.ejected_until.swap(now_ms + limits::BACKEND_EJECT.as_ms(), Relaxed) == 0
+        self.ejected_until.swap(now_ms + BACKEND_EJECT.as_ms(), Relaxed) == 0
     }
 
     /// Whether it is ejected or on trial.
@@ -293,7 +300,7 @@ mod tests {
     fn a_refusing_backend_is_ejected_and_retried_with_one_connection() {
         let counters = Arc::new(InstanceCounters::new(InstanceId::from_u128(1), Arc::default()));
         let target = Target::new("[::1]:1".parse().expect("an address"), counters, Arc::default());
-        let eject = limits::BACKEND_EJECT.as_ms();
+        let eject = BACKEND_EJECT.as_ms();
         assert_eq!(target.admit(10), Admission::Healthy);
         assert!(target.refused(10));
         assert_eq!(target.admit(10 + eject - 1), Admission::Ejected);
@@ -310,8 +317,8 @@ mod tests {
         let counters = Arc::new(InstanceCounters::new(InstanceId::from_u128(1), Arc::default()));
         let target = Target::new("[::1]:1".parse().expect("an address"), counters, Arc::default());
         target.refused(0);
-        let now = limits::BACKEND_EJECT.as_ms();
+        let now = BACKEND_EJECT.as_ms();
         assert_eq!(target.admit(now), Admission::Trial);
-        assert_eq!(target.admit(now + limits::BACKEND_CONNECT.as_ms() + 1), Admission::Trial);
+        assert_eq!(target.admit(now + BACKEND_CONNECT.as_ms() + 1), Admission::Trial);
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     relay::{Side, relay, reset},
     routing_table::{Named, Route, RouteCounters},
 };
-use holdfast_types::{HostName, limits, manifest::ProxyProtocol, proxy_header};
+use holdfast_types::{DurationMs, HostName, limits, manifest::ProxyProtocol, proxy_header};
 use socket2::SockRef;
 use std::{
     cell::RefCell,
@@ -33,6 +33,9 @@ use tokio::{
     net::TcpStream,
     time::{Instant, timeout},
 };
+
+/// The total time that an edge tries backends for one connection.
+pub(crate) const EDGE_CONNECT_TOTAL: DurationMs = DurationMs::from_secs(10);
 
 /// The listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -280,7 +283,7 @@ async fn read_hello(client: &mut TcpStream) -> Result<Hello, Outcome> {
 
 /// Connects to the first backend of a route that accepts. `has_hello`: the client has already spoken.
 async fn connect_any(shared: &Shared, route: &Route, has_hello: bool) -> Result<Connected, Outcome> {
-    let deadline = Instant::now() + Duration::from(limits::EDGE_CONNECT_TOTAL);
+    let deadline = Instant::now() + Duration::from(EDGE_CONNECT_TOTAL);
     for backend in Candidates::new(shared, route) {
         let (proxy_protocol, counters) = (backend.proxy_protocol, &route.counters);
         let sends = has_hello || proxy_protocol != ProxyProtocol::Off || counters.first_speakers.is_client();

@@ -3,6 +3,7 @@
 use crate::{
     access_log::AccessLog,
     active_table::ActiveTable,
+    backend::BACKEND_CONNECT,
     certificates::{Certificates, store::Store},
     connection::Source,
     control_link::ControlLink,
@@ -14,7 +15,7 @@ use crate::{
     signal::{RaiseOnDrop, Signal},
 };
 use holdfast_rt::{Disk, OsRandom, Random, SimRandom};
-use holdfast_types::{Generation, limits};
+use holdfast_types::{DurationMs, Generation, limits};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
@@ -31,6 +32,16 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+/// How long a client may take to send its ClientHello.
+const CLIENT_HELLO_WAIT: DurationMs = DurationMs::from_secs(5);
+/// A connection whose backend has ended may stay this long without a byte before it is closed.
+const EDGE_HALF_CLOSED: DurationMs = DurationMs::from_secs(30);
+/// How long a client may take for the TLS handshake after its ClientHello, and for the head of a request.
+pub(crate) const HTTP_HEAD_WAIT: DurationMs = DurationMs::from_secs(10);
+/// How long a client's connection stays open without a request (`keepalive_timeout`: 75 s).
+const HTTP_KEEPALIVE: DurationMs = DurationMs::from_secs(75);
+/// How long a client may accept no byte of a response (`send_timeout`: 60 s).
+const HTTP_SEND_WAIT: DurationMs = DurationMs::from_secs(60);
 /// Open files for everything but connections: listeners, the plan, the control plane, the runtime.
 const OTHER_DESCRIPTORS: usize = 256;
 
@@ -83,12 +94,12 @@ impl Config {
             public_addresses: Vec::new(),
             servers: BTreeSet::new(),
             max_connections: limits::EDGE_CONNECTIONS,
-            hello_wait: limits::CLIENT_HELLO_WAIT.into(),
-            connect_wait: limits::BACKEND_CONNECT.into(),
-            half_closed_wait: limits::EDGE_HALF_CLOSED.into(),
-            head_wait: limits::HTTP_HEAD_WAIT.into(),
-            keepalive: limits::HTTP_KEEPALIVE.into(),
-            send_wait: limits::HTTP_SEND_WAIT.into(),
+            hello_wait: CLIENT_HELLO_WAIT.into(),
+            connect_wait: BACKEND_CONNECT.into(),
+            half_closed_wait: EDGE_HALF_CLOSED.into(),
+            head_wait: HTTP_HEAD_WAIT.into(),
+            keepalive: HTTP_KEEPALIVE.into(),
+            send_wait: HTTP_SEND_WAIT.into(),
             drain_wait: limits::EDGE_DRAIN.into(),
             successor: false,
         }
@@ -262,7 +273,7 @@ impl Edge {
 /// that is earlier than all others, which that of every new connection would be.
 async fn tick() {
     loop {
-        tokio::time::sleep(Duration::from(limits::BACKEND_CONNECT) / 2).await;
+        tokio::time::sleep(Duration::from(BACKEND_CONNECT) / 2).await;
     }
 }
 

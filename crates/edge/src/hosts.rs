@@ -2,7 +2,7 @@
 //!
 //! A host that has died sends no reset, so connections to it would wait for their timeouts. The backends of one /64 are
 //! on one host. If that /64 is routed through the overlay, the edge connects to a closed port there every
-//! [`limits::HOST_PROBE_EVERY`]. A refusal is an answer.
+//! [`HOST_PROBE_EVERY`]. A refusal is an answer.
 //!
 //! ```text
 //!   answering ──HOST_PROBES_MISSED probes in a row without an answer──► silent ──any answer──► answering
@@ -11,9 +11,9 @@
 //! The backends of a silent host are tried last. Probes are counted, not time: an edge that was stalled has sent none,
 //! and so ejects no host. The reasons are in docs/decisions/0069-silent-hosts.md.
 
-use crate::{backend::Target, connect, edge::Shared};
+use crate::{backend::BACKEND_CONNECT, backend::Target, connect, edge::Shared};
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use holdfast_types::limits;
+use holdfast_types::DurationMs;
 use parking_lot::Mutex;
 use std::{
     future::pending,
@@ -36,6 +36,14 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
+/// Between two probes that an edge sends to another host.
+const HOST_PROBE_EVERY: DurationMs = DurationMs::from_ms(250);
+/// After so many probes in a row without an answer, an edge ejects all backends of a host.
+const HOST_PROBES_MISSED: usize = 5;
+/// Streams older than this stay open for this long after their host was ejected. Younger ones are closed at once.
+const HOST_SILENT_GRACE: DurationMs = DurationMs::from_secs(5);
+/// How often an edge looks for the route to a host that has none yet.
+const HOST_ROUTE_EVERY: DurationMs = DurationMs::from_secs(1);
 /// The discard service (RFC 863), which hardly anybody runs.
 const PROBE_PORT: u16 = 9;
 /// How the names of overlay interfaces begin.
@@ -43,7 +51,7 @@ const OVERLAY: &str = "hfw";
 const ROUTES: &str = "/proc/thread-self/net/ipv6_route";
 
 // A host that dies just after it has answered is ejected within two seconds.
-const _: () = assert!((limits::HOST_PROBES_MISSED as u64 + 1) * limits::HOST_PROBE_EVERY.as_ms() < 2000);
+const _: () = assert!((HOST_PROBES_MISSED as u64 + 1) * HOST_PROBE_EVERY.as_ms() < 2000);
 
 /// The machine of some backends.
 #[derive(Debug, Default)]
@@ -139,7 +147,7 @@ impl Host {
         }
         let host = Arc::clone(self);
         Lost(Some(Box::pin(async move {
-            let grace = Duration::from(limits::HOST_SILENT_GRACE);
+            let grace = Duration::from(HOST_SILENT_GRACE);
             loop {
                 let since = host.falls_silent(opened).await;
                 if since < opened + grace {
@@ -195,7 +203,7 @@ pub async fn watch(shared: Arc<Shared>) {
         let is_waiting = !std::mem::take(&mut unknown).is_empty();
         tokio::select! {
             () = shared.active.table_replaced.notified() => {}
-            () = sleep(limits::HOST_ROUTE_EVERY.into()), if is_waiting => {}
+            () = sleep(HOST_ROUTE_EVERY.into()), if is_waiting => {}
         }
     }
 }
@@ -236,7 +244,7 @@ async fn probe(shared: Arc<Shared>, host: Weak<Host>) {
             Some(Answer::NotSent) => missed = 0,
             Some(Answer::None) => {}
             None => {
-                if missed >= limits::HOST_PROBES_MISSED && !host.is_silent() {
+                if missed >= HOST_PROBES_MISSED && !host.is_silent() {
                     host.eject();
                     shared.meter.host_ejections.fetch_add(1, Relaxed);
                     tracing::warn!(host = %host.address(), "host does not answer; its backends are ejected");
@@ -248,7 +256,7 @@ async fn probe(shared: Arc<Shared>, host: Weak<Host>) {
                     open.push(ask(target.address.ip()));
                 }
                 missed += 1;
-                next = Instant::now() + Duration::from(limits::HOST_PROBE_EVERY);
+                next = Instant::now() + Duration::from(HOST_PROBE_EVERY);
             }
         }
     }
@@ -262,9 +270,7 @@ enum Answer {
 }
 
 async fn ask(address: IpAddr) -> Answer {
-    match timeout(limits::BACKEND_CONNECT.into(), connect::dial(SocketAddr::new(address, PROBE_PORT), false))
-        .await
-    {
+    match timeout(BACKEND_CONNECT.into(), connect::dial(SocketAddr::new(address, PROBE_PORT), false)).await {
         Ok(Ok(_)) => Answer::Alive,
         Ok(Err(error)) if connect::is_local(&error) => Answer::NotSent,
         // A firewall that rejects is alive too.
@@ -284,7 +290,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_an_old_stream_survives_a_short_silence() {
-        let (host, grace) = (Arc::new(Host::new(1)), Duration::from(limits::HOST_SILENT_GRACE));
+        let (host, grace) = (Arc::new(Host::new(1)), Duration::from(HOST_SILENT_GRACE));
         let is_lost = |opened| timeout(Duration::from_millis(20), host.lost(opened)).map(|lost| lost.is_ok());
         host.eject();
         let far = Instant::now() + 1000 * grace;

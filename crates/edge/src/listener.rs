@@ -17,6 +17,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+/// Connections that may wait to be accepted on one listener of an edge.
+const EDGE_BACKLOG: i32 = 4096;
 /// How long a connection may be idle before TCP checks whether the peer is still there.
 pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -51,7 +53,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         tracing::debug!(%address, %error, "instances on this machine cannot connect here");
     }
     socket.bind(&address.into())?;
-    socket.listen(limits::EDGE_BACKLOG)?;
+    socket.listen(EDGE_BACKLOG)?;
     TcpListener::from_std(socket.into())
 }
 
@@ -109,7 +111,7 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener, source: Source, 
     };
     stop.run_until_cancelled(until_stop).await;
     // Closing the listener would reset the clients in its backlog. The limit ends this if new ones come all the time.
-    for _ in 0..limits::EDGE_BACKLOG {
+    for _ in 0..EDGE_BACKLOG {
         match accept_one() {
             Ok(()) => {}
             Err(error) if is_about_one_connection(&error) => {}

@@ -74,7 +74,7 @@ impl Simulated {
             (lease.generation, lease.held) = (plan.generation, Some(plan));
             let answer = self.client.renew(&lease).await;
             self.count(if answer.is_ok() { |all| &all.renewals } else { |all| &all.failures });
-            let pause = answer.map_or(limits::LINK_RETRY_MIN.into(), |answer| answer.pause());
+            let pause = answer.map_or(holdfast_rt::LINK_RETRY_MIN.into(), |answer| answer.pause());
             if let Ok(Err(_stream_ended)) = tokio::time::timeout(pause, held.changed()).await {
                 return self.count(|all| &all.failures);
             }
@@ -124,7 +124,7 @@ impl Simulated {
                     }
                     Err(_) => {
                         self.count(|all| &all.failures);
-                        tokio::time::sleep(limits::OVERLAY_RETRY.into()).await;
+                        tokio::time::sleep(holdfast_agent::OVERLAY_RETRY.into()).await;
                     }
                 }
             }
@@ -302,7 +302,7 @@ fn measure(nodes: usize) -> Value {
 
 fn main() {
     let named = std::env::var("HOLDFAST_BENCH_NODES").map(|nodes| vec![nodes.parse().expect("a number")]);
-    holdfast_rt::open_files(limits::SERVER_CONNECTIONS);
+    holdfast_rt::open_files(holdfast_server::SERVER_CONNECTIONS);
     let rows: Vec<_> = named.unwrap_or(vec![10, 1000]).into_iter().map(measure).collect();
     holdfast_testkit::bench::report("nodes", &rows.into());
 }

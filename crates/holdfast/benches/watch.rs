@@ -11,7 +11,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
 use holdfast_testkit::{Process, free_ports, wait_for};
-use holdfast_types::{RequestId, limits};
+use holdfast_types::RequestId;
 use serde_json::{Value, json};
 use std::{
     io::{Read, Write},
@@ -44,7 +44,7 @@ const OPENED: usize = 500;
 const OPENED_IN: Duration = Duration::from_millis(700);
 
 /// Files beside those of watchers.
-const BESIDE: usize = limits::SERVER_FILES;
+const BESIDE: usize = holdfast_server::SERVER_FILES;
 const ORG: &str = "/v1/orgs/main/config";
 
 /// How a server is watched.

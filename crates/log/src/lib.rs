@@ -28,3 +28,7 @@ pub use crate::traits::{
 pub use clocks::Clocks;
 pub use entry::{Chain, EntryHeader, Kind};
 pub use memory::MemoryLog;
+
+// Limits that tests and benchmarks go by.
+pub use wal::ASIDE_FILES;
+pub use wal::READ_BYTES;

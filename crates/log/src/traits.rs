@@ -2,7 +2,7 @@
 //!
 //! Implementations: [`crate::cluster::ClusterLog`], and [`crate::MemoryLog`] for tests.
 
-use crate::Clocks;
+use crate::{Clocks, wal::READ_BYTES};
 use bytes::Bytes;
 use holdfast_types::{Epoch, EventId, Index, Term, limits};
 use std::{
@@ -26,12 +26,12 @@ pub struct Record {
     pub bytes: Bytes,
 }
 
-/// How many of these records fit into one read: at least one, and at most [`limits::READ_BYTES`] in total.
+/// How many of these records fit into one read: at least one, and at most [`READ_BYTES`] in total.
 pub(crate) fn one_read<'r>(records: impl Iterator<Item = &'r Record>) -> usize {
     let mut bytes = 0;
     let fits = records.enumerate().take_while(|(nth, record)| {
         bytes += record.bytes.len();
-        *nth == 0 || bytes <= limits::READ_BYTES
+        *nth == 0 || bytes <= READ_BYTES
     });
     fits.count()
 }
@@ -226,7 +226,7 @@ pub trait Log: Send + Sync + 'static {
     fn append(&self, expected: EventId, batch: Batch) -> AppendFuture;
 
     /// Up to `max_events` durable events after the cursor, in order, without gaps, from the
-    /// archive too. They are fewer where they would have more than [`holdfast_types::limits::READ_BYTES`],
+    /// archive too. They are fewer where they would have more than [`READ_BYTES`],
     /// and none only when the cursor is at the head. May read from disk: call it where blocking is
     /// allowed.
     fn read(&self, after: EventId, max_events: usize) -> Result<Vec<Record>, ReadError>;

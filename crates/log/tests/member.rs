@@ -15,7 +15,7 @@ use holdfast_log::{
     },
 };
 use holdfast_rt::{Disk, DiskError, Fault, Operation, SimDisk, ThreadSpawner};
-use holdfast_types::{Epoch, EventId, Index, NodeId, Term, limits};
+use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use std::{
     path::Path,
     sync::{
@@ -566,16 +566,16 @@ fn what_is_cut_is_kept_aside_first_and_the_oldest_stay() {
     append(&log, vec![entry(Kind::Blank, "")]);
     cut();
     assert!(log.aside().is_empty(), "nothing that anybody asked for");
-    for number in 0..limits::ASIDE_FILES + 3 {
+    for number in 0..holdfast_log::ASIDE_FILES + 3 {
         // Larger than a segment, and of several.
         append(&log, (0..30).map(|_| batch()).collect());
         cut();
-        assert_eq!(log.aside().len(), (number + 1).min(limits::ASIDE_FILES));
+        assert_eq!(log.aside().len(), (number + 1).min(holdfast_log::ASIDE_FILES));
     }
     let kept = log.aside();
     drop(log);
     assert_eq!(wal::aside(&disk, Path::new(DIR)).expect("lists"), kept);
-    for aside in [&kept[0], &kept[limits::ASIDE_FILES - 1]] {
+    for aside in [&kept[0], &kept[holdfast_log::ASIDE_FILES - 1]] {
         assert_eq!((aside.first, aside.last), (Index::new(2), Index::new(31)));
         let content = disk.read(&aside.path).expect("reads");
         assert_eq!(content.windows(5).filter(|text| text == b"event").count(), 30);

@@ -7,7 +7,7 @@ use base64::{
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
 use holdfast_types::{
-    limits,
+    DurationMs,
     registry::{Credential, DOCKER_HUB, registry_name},
 };
 use serde::Deserialize;
@@ -19,6 +19,9 @@ use std::{
     time::Duration,
 };
 use tokio::{io::AsyncWriteExt as _, process::Command};
+
+/// How long a credential helper of Docker may take.
+const CREDENTIAL_HELPER: DurationMs = DurationMs::from_secs(10);
 
 /// A file in Docker's format. It is read for each request, so that new logins are used immediately.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,9 +203,9 @@ impl DockerConfig {
             drop(input);
             child.wait_with_output().await
         };
-        let done = tokio::time::timeout(Duration::from(limits::CREDENTIAL_HELPER), run).await;
+        let done = tokio::time::timeout(Duration::from(CREDENTIAL_HELPER), run).await;
         let output = done
-            .map_err(|_| fail(format!("it takes longer than {}", limits::CREDENTIAL_HELPER)))?
+            .map_err(|_| fail(format!("it takes longer than {}", CREDENTIAL_HELPER)))?
             .map_err(|error| fail(error.to_string()))?;
         if !output.status.success() {
             return Err(fail(format!("it ended with {}", output.status)));

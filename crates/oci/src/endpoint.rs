@@ -10,12 +10,23 @@ use crate::{
 };
 use holdfast_egress::{Client, Refused, UNTRUSTED, whole};
 use holdfast_types::{
-    Timestamp, limits,
+    DurationMs, Timestamp, limits,
     registry::{Credential, DOCKER_HUB, registry_name},
 };
 use reqwest::{Method, Response, StatusCode, Url, header};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::OnceCell;
+
+/// How long a mirror that failed is not asked.
+const MIRROR_PAUSE: DurationMs = DurationMs::from_secs(60);
+/// How long to back off from a rate-limiting registry that sends no `Retry-After`.
+pub(crate) const REGISTRY_PAUSE: DurationMs = DurationMs::from_secs(60);
+/// The longest pause, even if the registry asks for more.
+const REGISTRY_PAUSE_MAX: DurationMs = DurationMs::from_secs(3600);
+/// How long a registry may take to accept a connection.
+const IMAGE_CONNECT: DurationMs = DurationMs::from_secs(10);
+/// The read timeout of a registry response.
+const IMAGE_STALL: DurationMs = DurationMs::from_secs(30);
 
 /// A registry or mirror.
 pub(crate) struct Endpoint {
@@ -132,7 +143,7 @@ impl Endpoint {
     /// Sends no requests to it for a while.
     pub(crate) fn pause(&self) {
         let user = self.user.get().and_then(|(user, _)| user.clone());
-        self.registries.pause((self.name.clone(), user), now().plus(limits::MIRROR_PAUSE));
+        self.registries.pause((self.name.clone(), user), now().plus(MIRROR_PAUSE));
     }
 
     /// Requests a manifest or blob. The response can be complete even if a part was requested.
@@ -343,8 +354,8 @@ impl Endpoint {
             }
             401 | 403 => self.unauthorized(status),
             429 | 503 if status.as_u16() == 429 || response.headers().contains_key(header::RETRY_AFTER) => {
-                let until = retry_after(response).unwrap_or_else(|| now().plus(limits::REGISTRY_PAUSE));
-                let until = until.min(now().plus(limits::REGISTRY_PAUSE_MAX));
+                let until = retry_after(response).unwrap_or_else(|| now().plus(REGISTRY_PAUSE));
+                let until = until.min(now().plus(REGISTRY_PAUSE_MAX));
                 let user = self.user.get().and_then(|(user, _)| user.clone());
                 self.registries.pause((self.name.clone(), user), until);
                 self.limited(until)
@@ -428,7 +439,7 @@ impl Endpoint {
 
 fn client(policy: holdfast_egress::Policy) -> Client {
     Client::new(policy, |builder| {
-        builder.connect_timeout(limits::IMAGE_CONNECT.into()).read_timeout(limits::IMAGE_STALL.into())
+        builder.connect_timeout(IMAGE_CONNECT.into()).read_timeout(IMAGE_STALL.into())
     })
 }
 

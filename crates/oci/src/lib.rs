@@ -31,3 +31,6 @@ pub use registries::{Login, Registries};
 pub use resolve::resolve;
 pub use settings::{Settings, SettingsError};
 pub use source::{Source, Standing};
+
+// Limits that tests and benchmarks go by.
+pub use manifest::IMAGE_LAYERS;

@@ -2,9 +2,14 @@
 //!
 //! Supports the media types of OCI and Docker's schema 2. Unknown keys are ignored, as the specification requires.
 
-use holdfast_types::{Digest, limits};
+use holdfast_types::{ByteSize, Digest, limits};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+
+/// Layers of an image.
+pub const IMAGE_LAYERS: usize = 128;
+/// One compressed layer of an image.
+const IMAGE_LAYER: ByteSize = ByteSize::from_mib(8 << 10);
 
 /// A reference to a document or blob.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -171,16 +176,16 @@ fn manifest(config: Descriptor, layers: Vec<Descriptor>) -> Result<ImageManifest
     if config.size > limits::IMAGE_DOCUMENT.bytes() {
         return Err(format!("its configuration has more than {}", limits::IMAGE_DOCUMENT));
     }
-    if layers.len() > limits::IMAGE_LAYERS {
-        return Err(format!("it has {} layers; at most {} are taken", layers.len(), limits::IMAGE_LAYERS));
+    if layers.len() > IMAGE_LAYERS {
+        return Err(format!("it has {} layers; at most {} are taken", layers.len(), IMAGE_LAYERS));
     }
     let mut total = 0u64;
     for layer in &layers {
         if !LAYERS.contains(&layer.media_type.as_str()) {
             return Err(format!("a layer is of the unknown kind {:?}", layer.media_type));
         }
-        if layer.size > limits::IMAGE_LAYER.bytes() {
-            return Err(format!("a layer has more than {}", limits::IMAGE_LAYER));
+        if layer.size > IMAGE_LAYER.bytes() {
+            return Err(format!("a layer has more than {}", IMAGE_LAYER));
         }
         total = total.saturating_add(layer.size);
     }

@@ -3,6 +3,7 @@
 use crate::{
     Descriptor, FetchError, ImageManifest, Reference,
     digest_check::{Check, digest_of},
+    endpoint::REGISTRY_PAUSE,
     layout::Layout,
     manifest::Document,
     registries::{Login, Registries, now},
@@ -14,6 +15,9 @@ use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
     task::spawn_blocking,
 };
+
+/// How often in a row a download may break without a new byte before it fails.
+const IMAGE_BREAKS: u32 = 5;
 
 /// Whether an operator has configured or approved the place of an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -156,10 +160,10 @@ impl Source {
                     };
                     failures = if has_progress { 0 } else { failures + 1 };
                     match error {
-                        error if failures >= limits::IMAGE_BREAKS => return Err(error),
+                        error if failures >= IMAGE_BREAKS => return Err(error),
                         FetchError::Unreachable { .. } => {}
                         // Only short pauses are waited for here.
-                        FetchError::Limited { until, .. } if until < now().plus(limits::REGISTRY_PAUSE) => {
+                        FetchError::Limited { until, .. } if until < now().plus(REGISTRY_PAUSE) => {
                             tokio::time::sleep(until.since(now()).into()).await;
                         }
                         error => return Err(error),

@@ -5,9 +5,9 @@ use crate::{
     error::Result,
     format::{Key, OVERHEAD, hash, unpack},
     objects::Kind,
+    packer::VOLUME_BACKUP_PACK,
     parallel,
 };
-use holdfast_types::limits;
 use rustic_core::{Id, repofile::BlobType};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, num::NonZeroU32, ops::Range};
@@ -61,7 +61,7 @@ impl Blob {
         let (stored, length) = (key.open(sealed)?, self.plain_length());
         let plain = match self.uncompressed_length {
             None => stored,
-            Some(_) if length <= limits::VOLUME_BACKUP_PACK as u64 => {
+            Some(_) if length <= VOLUME_BACKUP_PACK as u64 => {
                 zstd::bulk::decompress(&stored, length as usize).ok()?
             }
             Some(_) => unpack(&stored, length)?,

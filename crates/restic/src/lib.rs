@@ -34,7 +34,6 @@ pub use error::Error;
 pub use image::content_hash;
 
 use error::Result;
-use holdfast_types::limits;
 use objects::Kind;
 use std::{
     fmt,
@@ -44,6 +43,9 @@ use std::{
     },
     thread,
 };
+
+/// Threads of one backup or restore. Each holds about one pack in memory.
+const VOLUME_BACKUP_THREADS: usize = 4;
 
 /// Is told the bytes that are done and the bytes in all, from several threads.
 pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
@@ -97,7 +99,7 @@ fn parallel<I: Sync, S: Default, T: Send>(
     };
     let results = thread::scope(|scope| {
         let threads: Vec<_> =
-            (0..items.len().min(limits::VOLUME_BACKUP_THREADS)).map(|_| scope.spawn(worker)).collect();
+            (0..items.len().min(VOLUME_BACKUP_THREADS)).map(|_| scope.spawn(worker)).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("no worker panics")).collect()
     });
     failure.into_inner().map_or(Ok(results), Err)

@@ -9,7 +9,7 @@ use crate::{
     objects::{Kind, Objects},
 };
 use holdfast_rt::{Clock, SystemClock};
-use holdfast_types::{Timestamp, limits};
+use holdfast_types::{DurationMs, Timestamp, limits};
 use rustic_core::Id;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tokio_util::sync::CancellationToken;
+
+/// How often the lock of a volume's repository is renewed.
+pub(crate) const REPOSITORY_LOCK_RENEW: DurationMs = DurationMs::from_secs(5 * 60);
+/// A lock that was not renewed for this long is given up by its holder, some time before others ignore it.
+const REPOSITORY_LOCK_LOST: DurationMs = DurationMs::from_secs(22 * 60);
+/// A lock of this age is ignored and removed, as `restic unlock` does.
+const REPOSITORY_LOCK_STALE: DurationMs = DurationMs::from_secs(30 * 60);
 
 /// The locks that this process holds. Others with its pid could not be removed when their work ended.
 static HELD: Mutex<BTreeSet<Id>> = Mutex::new(BTreeSet::new());
@@ -54,7 +61,7 @@ impl LockFile {
             true => !guard(&HELD).contains(id),
             false => test_kill_process(pid) == Err(rustix::io::Errno::SRCH),
         };
-        parse_time(&self.time).is_none_or(|time| now.since(time) > limits::REPOSITORY_LOCK_STALE)
+        parse_time(&self.time).is_none_or(|time| now.since(time) > REPOSITORY_LOCK_STALE)
             || (self.hostname == hostname() && Pid::from_raw(self.pid.max(0)).is_some_and(has_ended))
     }
 }
@@ -147,10 +154,10 @@ impl Holder {
         let mut file = guard(&self.file);
         let (id, written) = file.ok_or_else(|| self.lost())?;
         let age = SystemClock.now().since(written);
-        if age < limits::REPOSITORY_LOCK_RENEW {
+        if age < REPOSITORY_LOCK_RENEW {
             return Ok(());
         }
-        if age > limits::REPOSITORY_LOCK_LOST || self.objects.size(Kind::Lock, &id)?.is_none() {
+        if age > REPOSITORY_LOCK_LOST || self.objects.size(Kind::Lock, &id)?.is_none() {
             return Err(self.lost());
         }
         *file = Some(self.write()?);

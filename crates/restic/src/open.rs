@@ -9,10 +9,11 @@ use crate::{
     format::Key,
     image::CHUNK,
     objects::{Kind, Objects},
+    packer::VOLUME_BACKUP_PACK,
     rustic,
 };
 use holdfast_rt::{OsRandom, Random};
-use holdfast_types::{limits, volume::BackupStore};
+use holdfast_types::volume::BackupStore;
 use rustic_core::{
     ConfigOptions, Credentials, Id, KeyOptions,
     repofile::{Chunker, KeyFile, MasterKey},
@@ -67,7 +68,7 @@ impl Repository {
         let mut config = ConfigOptions::default();
         config.set_chunker = Some(Chunker::FixedSize);
         config.set_chunk_size = CHUNK.to_string().parse().ok();
-        config.set_datapack_size = limits::VOLUME_BACKUP_PACK.to_string().parse().ok();
+        config.set_datapack_size = VOLUME_BACKUP_PACK.to_string().parse().ok();
         config.set_datapack_growfactor = Some(0);
         let credentials = Credentials::Masterkey(master.clone());
         rustic::with(&objects, None, |new| new.init(&credentials, &KeyOptions::default(), &config))?;

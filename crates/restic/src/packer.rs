@@ -7,10 +7,11 @@ use crate::{
     error::Result,
     format::{ZSTD_LEVEL, hash},
     index::{Blob, IndexFile, Pack},
+    lock::REPOSITORY_LOCK_RENEW,
     lock::{Lock, guard},
     objects::Kind,
 };
-use holdfast_types::{ByteSize, limits};
+use holdfast_types::ByteSize;
 use rustic_core::{Id, repofile::BlobType};
 use std::{
     collections::HashSet,
@@ -19,6 +20,11 @@ use std::{
     sync::Mutex,
     time::{Duration, Instant},
 };
+
+/// The size from which a pack of a volume's repository is uploaded. An interrupted backup loses those in progress.
+pub(crate) const VOLUME_BACKUP_PACK: usize = 8 << 20;
+/// Chunks in one index file of a volume's repository.
+const VOLUME_BACKUP_INDEX: usize = 20_000;
 
 pub(crate) struct Packer<'a> {
     repository: &'a Repository,
@@ -66,11 +72,11 @@ impl<'a> Packer<'a> {
             let mut open = guard(&self.open);
             let (offset, length) = (open.0.len() as u32, sealed.len() as u32);
             if offset == 0 {
-                open.0.reserve(limits::VOLUME_BACKUP_PACK + limits::VOLUME_BACKUP_PACK / 16);
+                open.0.reserve(VOLUME_BACKUP_PACK + VOLUME_BACKUP_PACK / 16);
             }
             open.0.extend_from_slice(&sealed);
             open.1.push(Blob { id, kind, offset, length, uncompressed_length });
-            if open.0.len() >= limits::VOLUME_BACKUP_PACK || open.1.len() >= limits::VOLUME_BACKUP_INDEX {
+            if open.0.len() >= VOLUME_BACKUP_PACK || open.1.len() >= VOLUME_BACKUP_INDEX {
                 let full = mem::take(&mut *open);
                 drop(open);
                 self.upload(full)?;
@@ -104,9 +110,7 @@ impl<'a> Packer<'a> {
         let mut sent = guard(&self.sent);
         sent.packs.push(id);
         sent.unindexed.packs.push(Pack { id, blobs });
-        if sent.unindexed.packs.iter().map(|pack| pack.blobs.len()).sum::<usize>()
-            < limits::VOLUME_BACKUP_INDEX
-        {
+        if sent.unindexed.packs.iter().map(|pack| pack.blobs.len()).sum::<usize>() < VOLUME_BACKUP_INDEX {
             return Ok(());
         }
         let full = mem::take(&mut sent.unindexed);
@@ -129,7 +133,7 @@ impl<'a> Packer<'a> {
             sent.allowed
         };
         while let Some(wait) = allowed.checked_duration_since(Instant::now()) {
-            let wait = wait.min(limits::REPOSITORY_LOCK_RENEW.into());
+            let wait = wait.min(REPOSITORY_LOCK_RENEW.into());
             self.repository.objects.wait(async move { tokio::time::sleep(wait).await })?;
             self.lock.0.keep()?;
         }

@@ -9,10 +9,11 @@ use crate::{
     index::{Blob, Index},
     lock::{self, Mode},
     objects::Kind,
+    packer::VOLUME_BACKUP_PACK,
     parallel,
     snapshot::{IMAGE, Tree},
 };
-use holdfast_types::{limits, volume::Backup};
+use holdfast_types::volume::Backup;
 use rustic_core::{Id, repofile::BlobType};
 use rustix::fs::{Advice, fadvise};
 use std::{
@@ -116,7 +117,7 @@ impl Repository {
         let (mut uses, mut at) = (Vec::new(), 0);
         for id in &node.ok_or_else(|| self.bad_blob(pack, blob))?.content {
             let (blob, pack) = find(BlobType::Data, id)?;
-            if blob.plain_length().max(blob.length.into()) > limits::VOLUME_BACKUP_PACK as u64 {
+            if blob.plain_length().max(blob.length.into()) > VOLUME_BACKUP_PACK as u64 {
                 return Err(self.bad_blob(&index.packs[*pack], blob));
             }
             uses.push(Use { blob, pack: *pack, at });
@@ -150,7 +151,7 @@ fn reads<'a>(uses: &'a [Use<'a>]) -> Vec<&'a [Use<'a>]> {
     let together = |a: &Use<'_>, b: &Use<'_>| {
         let (last, next) = (a.blob.range(), b.blob.range());
         let is_near = a.pack == b.pack && next.start <= last.end + GAP;
-        let fits = is_near && next.start - start <= limits::VOLUME_BACKUP_PACK as u64;
+        let fits = is_near && next.start - start <= VOLUME_BACKUP_PACK as u64;
         start = if fits { start } else { next.start };
         fits
     };

@@ -3,6 +3,9 @@
 use holdfast_types::{DurationMs, limits};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+/// The first wait before an agent or an edge asks for its control plane again.
+pub const LINK_RETRY_MIN: DurationMs = DurationMs::from_ms(100);
+
 /// A wait that doubles with each failure, between two limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
@@ -19,7 +22,7 @@ impl Backoff {
 
     /// Between attempts to reach another machine or to get an address.
     pub const fn link() -> Self {
-        Self { min: limits::LINK_RETRY_MIN, max: limits::LINK_RETRY_MAX, failures: 0 }
+        Self { min: LINK_RETRY_MIN, max: limits::LINK_RETRY_MAX, failures: 0 }
     }
 
     /// The wait after one more failure.

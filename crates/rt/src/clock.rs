@@ -1,6 +1,6 @@
 //! The time.
 
-use holdfast_types::{DurationMs, Timestamp, limits};
+use holdfast_types::{DurationMs, Timestamp};
 use rustix::time::{ClockId, clock_gettime};
 use std::{
     sync::{
@@ -9,6 +9,9 @@ use std::{
     },
     time::{SystemTime, UNIX_EPOCH},
 };
+
+/// For this long after a boot the clock may be unset, so the log's time is not set back to it.
+pub const CLOCK_BOOT: DurationMs = DurationMs::from_secs(180);
 
 /// A wall clock. It may jump forwards and backwards.
 pub trait Clock: Send + Sync + std::fmt::Debug {
@@ -20,7 +23,7 @@ pub trait Clock: Send + Sync + std::fmt::Debug {
     /// has no meaning outside this process, so do not store or display it.
     fn steady(&self) -> Timestamp;
 
-    /// Whether the machine has been up for [`limits::CLOCK_BOOT`], long enough to set its clock. The kernel's
+    /// Whether the machine has been up for [`CLOCK_BOOT`], long enough to set its clock. The kernel's
     /// own flag is not reliable: if the host of a virtual machine sets the clock, it never counts as
     /// synchronised.
     fn is_set(&self) -> bool {
@@ -53,7 +56,7 @@ impl Clock for SystemClock {
     }
 
     fn is_set(&self) -> bool {
-        since_boot() >= limits::CLOCK_BOOT.as_ms()
+        since_boot() >= CLOCK_BOOT.as_ms()
     }
 }
 

@@ -36,3 +36,7 @@ pub use sim_tasks::{Process, SimTaskSpawner, SimTasks};
 pub use slot::{Fallback, Loaded, Slot, SlotError};
 pub use spawn::{Spawner, Task, TaskHandle, ThreadSpawner, lower_priority};
 pub use tasks::{JoinHandle, TaskGone, block_on, blocking, spawn, yield_now};
+
+// Limits that tests and benchmarks go by.
+pub use backoff::LINK_RETRY_MIN;
+pub use clock::CLOCK_BOOT;

@@ -1,6 +1,5 @@
 //! Metrics in the Prometheus text format (version 0.0.4), as servers, agents and edges write and serve them.
 
-use holdfast_types::limits::{METRICS_REQUEST, METRICS_REQUESTS};
 use std::{
     fmt::{Display, Write},
     io,
@@ -16,6 +15,8 @@ use tokio::{
     sync::Semaphore,
 };
 
+/// Requests for metrics that are answered at once.
+const METRICS_REQUESTS: usize = 8;
 /// The content type of [`Page`].
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Upper bounds of the histogram buckets, in seconds.
@@ -140,7 +141,9 @@ pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Syn
 async fn answer(mut stream: TcpStream, text: &(impl Fn() -> String + Sync)) -> io::Result<()> {
     let mut request = Vec::with_capacity(512);
     while !request.windows(4).any(|end| end == b"\r\n\r\n") {
-        if request.len() > METRICS_REQUEST || stream.read_buf(&mut request).await? == 0 {
+        if request.len() > holdfast_types::limits::METRICS_REQUEST
+            || stream.read_buf(&mut request).await? == 0
+        {
             return Ok(());
         }
     }

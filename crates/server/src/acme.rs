@@ -13,7 +13,7 @@ use holdfast_domain::{
 };
 use holdfast_rt::Failpoint;
 use holdfast_types::{
-    Digest, HostName, HostPattern, OrgId, Timestamp,
+    Digest, DurationMs, HostName, HostPattern, OrgId, Timestamp,
     certificate::{Cause, Ledger, Renewal},
     limits,
     plan::Challenge,
@@ -28,6 +28,8 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
+/// How long an order waits until all edges have its challenge. After that one edge is enough.
+const CHALLENGE_EDGES_WAIT: DurationMs = DurationMs::from_secs(15);
 /// Between two looks for new names and edges. Not woken by events: most of them are about something else.
 const TICK: Duration = Duration::from_millis(250);
 /// Each look reads the leases of all nodes, so a large cluster looks less often.
@@ -301,7 +303,7 @@ impl holdfast_acme::Host for Leader {
         self.record(CertificateEvent::Challenged { org: self.org(&host)?, host, key_authorization }).await?;
         let generation = self.core.state().edge_generation;
         let all = self.until(|state, observed, now| plan::let_go(state, observed, now, generation));
-        let _late = tokio::time::timeout(limits::CHALLENGE_EDGES_WAIT.into(), all).await;
+        let _late = tokio::time::timeout(CHALLENGE_EDGES_WAIT.into(), all).await;
         Failpoint::ChallengeOffered.reached();
         // A dead edge must not stop renewals.
         let (state, (observed, now)) = (self.core.state(), self.core.observed());

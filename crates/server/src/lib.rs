@@ -39,3 +39,30 @@ pub use http::{
 pub use router::router;
 pub use secret::Secret;
 pub use server::{Config, Initialised, Server, ServerError, address_of, init};
+
+// Limits that tests and benchmarks go by.
+pub use audit::FLOOD_LINES;
+pub use audit::FLOOD_WINDOW;
+pub use cluster::PEER_MESSAGE;
+pub use core::CLOCK_STEADY;
+pub use core::COMMAND_QUEUE;
+pub use http::NODE_STREAMS;
+pub use http::STREAMS;
+pub use http::layers::forwarding::STALE_AFTER;
+pub use http::layers::rate_limit::LOGIN_FAILURES;
+pub use http::layers::rate_limit::LOGIN_FAILURES_PER_NAME;
+pub use http::layers::rate_limit::LOGIN_WINDOW;
+pub use http::layers::rate_limit::OVERLAY_ANNOUNCE_BURST;
+pub use http::layers::rate_limit::OVERLAY_ANNOUNCE_EVERY;
+pub use http::serve::SERVER_CONNECTIONS;
+pub use http::serve::SERVER_FILES;
+pub use http::sessions::SESSIONS_OF_ONE;
+pub use http::sessions::oidc::LOGIN_PENDING;
+pub use http::sessions::oidc::PROVIDER_ASKED;
+pub use http::sessions::oidc::PROVIDER_KEPT;
+pub use http::sessions::oidc::PROVIDER_WAIT;
+pub use peer::API_CERTIFICATE_LIFE;
+pub use peer::PEER_HELLO;
+pub use peer::PEER_PIECE;
+pub use peer::PEER_REQUESTS;
+pub use webhooks::WEBHOOK_TRIES;

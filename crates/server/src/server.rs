@@ -18,7 +18,7 @@ use holdfast_egress::Policy;
 use holdfast_log::Log;
 use holdfast_oci::Registries;
 use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock};
-use holdfast_types::{HostName, Name, NodeId, PortRange, Timestamp, limits};
+use holdfast_types::{DurationMs, HostName, Name, NodeId, PortRange, Timestamp};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -26,6 +26,9 @@ use std::{
 };
 use tokio::{net::TcpListener, runtime::Handle, task::JoinSet};
 use tokio_util::sync::CancellationToken;
+
+/// How long a starting server waits to be elected before it serves its local state.
+const ELECTION_WAIT: DurationMs = DurationMs::from_secs(5);
 
 /// The configuration of a server.
 #[derive(Clone, Debug)]
@@ -511,7 +514,7 @@ async fn fold_and_begin(
         // A single member elects itself at once; then its whole log is known to be committed. A full disk may prevent
         // that; it serves what it has nevertheless.
         let election = authority.wait_for(Option::is_some);
-        elected = tokio::time::timeout(limits::ELECTION_WAIT.into(), election).await.is_ok();
+        elected = tokio::time::timeout(ELECTION_WAIT.into(), election).await.is_ok();
         if !elected {
             tracing::error!("this node could not become the leader of its own log yet; it serves reads");
         }

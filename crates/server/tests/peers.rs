@@ -231,12 +231,12 @@ async fn a_member_is_asked_and_answers() {
     let authority = authority();
     let (caller, served) =
         (Caller::new(tls(&authority, 1)), Served::new(tls(&authority, 2), Echo::default()).await);
-    for length in [0, 1, limits::PEER_PIECE + 1, limits::PEER_MESSAGE] {
+    for length in [0, 1, holdfast_server::PEER_PIECE + 1, holdfast_server::PEER_MESSAGE] {
         let text = "x".repeat(length);
         assert_eq!(caller.asked(2, served.address, &text).await.expect("answered"), text);
     }
     assert_eq!(refusal(caller.asked(2, served.address, "no").await), "as it was asked to");
-    let too_much = "x".repeat(limits::PEER_MESSAGE + 1);
+    let too_much = "x".repeat(holdfast_server::PEER_MESSAGE + 1);
     assert!(refusal(caller.asked(2, served.address, &too_much).await).contains("maximum"));
     assert_eq!(caller.asked(2, served.address, "still there").await.expect("answered"), "still there");
     let health = caller.health(2);
@@ -378,7 +378,7 @@ async fn a_greeting_may_not_be_long() {
     let served = Served::new(tls(&authority, 1), Echo::default()).await;
     let own = identity(&authority, 2);
     let mut stream = raw(&own, &own, id(1), served.address).await;
-    stream.write_all(&frame(limits::PEER_HELLO + 1, 1, &[])).await.expect("written");
+    stream.write_all(&frame(holdfast_server::PEER_HELLO + 1, 1, &[])).await.expect("written");
     assert!(heard(&mut stream).await.1.contains("maximum"));
 }
 
@@ -388,15 +388,16 @@ async fn slow_requests_do_not_hold_up_a_quick_one() {
     let gate = Some(Semaphore::new(0));
     let served = Served::new(tls(&authority, 1), Echo { gate, ..Echo::default() }).await;
     let caller = Caller::new(tls(&authority, 2));
-    let text = "slow".repeat(limits::PEER_PIECE);
+    let text = "slow".repeat(holdfast_server::PEER_PIECE);
     let slow: Vec<_> = (0..64).map(|_| caller.ask(1, served.address, &text)).collect();
     soon("all of them to be under way", || (served.begun() == 64).then_some(())).await;
     assert_eq!(caller.asked(1, served.address, "quick").await.expect("answered"), "quick");
     assert!(slow.iter().all(|each| !each.is_finished()), "the quick one is first");
 
     // As many as may be are under way; one more is not sent, and that is an answer.
-    let more: Vec<_> = (64..limits::PEER_REQUESTS).map(|_| caller.ask(1, served.address, "slow")).collect();
-    let full = limits::PEER_REQUESTS + 1;
+    let more: Vec<_> =
+        (64..holdfast_server::PEER_REQUESTS).map(|_| caller.ask(1, served.address, "slow")).collect();
+    let full = holdfast_server::PEER_REQUESTS + 1;
     soon("every place to be taken", || (served.begun() == full).then_some(())).await;
     let refused = caller.asked(1, served.address, "quick").await;
     assert!(
@@ -404,7 +405,7 @@ async fn slow_requests_do_not_hold_up_a_quick_one() {
     );
 
     let gate = served.echo.gate.as_ref().expect("there is one");
-    gate.add_permits(limits::PEER_REQUESTS);
+    gate.add_permits(holdfast_server::PEER_REQUESTS);
     for each in slow.into_iter().chain(more) {
         assert!(each.await.expect("no panic").expect("answered").starts_with(b"slow"));
     }

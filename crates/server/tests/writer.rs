@@ -5,7 +5,7 @@ use holdfast_log::{
     AppendError, AppendFuture, Batch, Head, Log, MemoryLog, ReadError, Record, SnapshotError, SnapshotWriter,
 };
 use holdfast_server::{Answer, Core};
-use holdfast_types::{EventId, RequestId, Timestamp, limits};
+use holdfast_types::{EventId, RequestId, Timestamp};
 use std::sync::{
     Arc, Mutex,
     atomic::{AtomicBool, Ordering},
@@ -383,7 +383,7 @@ async fn a_log_from_a_later_time_goes_on_and_is_set_back_once_the_clock_is_stead
         passed += 1000;
         assert!(passed <= 20_000, "it is set back");
     }
-    assert!(passed >= limits::CLOCK_STEADY.as_ms(), "a clock that was just set may be set again");
+    assert!(passed >= holdfast_server::CLOCK_STEADY.as_ms(), "a clock that was just set may be set again");
     assert!(world.core.now() < START.plus(day) && world.core.clocks().log_ahead().is_none());
 
     let head = world.core.head().event;

@@ -3,7 +3,7 @@
 //! Backups of the log and of volumes open their stores here, so both take the same URLs and have the same retries and
 //! timeouts. An object that was written is durable, and is there whole or not at all.
 
-use holdfast_types::{Timestamp, limits};
+use holdfast_types::{DurationMs, Timestamp, limits};
 use object_store::{
     BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut},
@@ -17,6 +17,13 @@ use std::{
     sync::Arc,
     time::UNIX_EPOCH,
 };
+
+/// One call to a store of backups over the network.
+const BACKUP_CALL: DurationMs = DurationMs::from_secs(120);
+/// How long calls to a backup store are retried.
+const BACKUP_RETRY: DurationMs = DurationMs::from_secs(60);
+/// The maximum number of such retries.
+const BACKUP_RETRIES: usize = 5;
 
 /// Why a store cannot be used at all.
 #[derive(Debug, thiserror::Error)]
@@ -110,8 +117,8 @@ impl Location {
             |source: object_store::Error| OpenStoreError::Bucket { url: url.into(), source: source.into() };
         let retry = RetryConfig {
             backoff: BackoffConfig::default(),
-            max_retries: limits::BACKUP_RETRIES,
-            retry_timeout: limits::BACKUP_RETRY.into(),
+            max_retries: BACKUP_RETRIES,
+            retry_timeout: BACKUP_RETRY.into(),
         };
         let (bucket, prefix) =
             match url.strip_prefix("s3://").map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
@@ -120,7 +127,7 @@ impl Location {
             };
         let allow_http = settings.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
         let options = ClientOptions::new()
-            .with_timeout(limits::BACKUP_CALL.into())
+            .with_timeout(BACKUP_CALL.into())
             .with_connect_timeout(limits::CLIENT_CONNECT.into())
             .with_allow_http(allow_http.as_deref() == Some("true"));
         let objects = settings

@@ -1,12 +1,7 @@
 //! Builds OCI images of the demo app with `umoci`.
 
 use crate::{Authority, Failure, Outcome};
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::Path,
-    process::Command,
-};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 /// Runs a program and returns its output.
 ///

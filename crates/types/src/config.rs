@@ -7,11 +7,18 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{fmt, ops::Range, str::FromStr};
 
+/// The longest path of a namespace.
+const CONFIG_PATH: usize = 255;
+/// Names in the path of a namespace.
+const CONFIG_DEPTH: usize = 8;
+/// The longest id of a client.
+const CONFIG_CLIENT: usize = 128;
+
 fn path(text: &str) -> Result<(), Wrong> {
-    if text.is_empty() || text.len() > limits::CONFIG_PATH {
+    if text.is_empty() || text.len() > CONFIG_PATH {
         return Err("wants 1 to 255 characters".into());
     }
-    if text.split('/').count() > limits::CONFIG_DEPTH {
+    if text.split('/').count() > CONFIG_DEPTH {
         return Err("wants at most 8 names joined by slashes".into());
     }
     for (part, place) in text.split('/').zip(1..) {
@@ -58,7 +65,7 @@ checked_text!(
 );
 
 fn client(text: &str) -> Result<(), Wrong> {
-    if text.is_empty() || text.len() > limits::CONFIG_CLIENT {
+    if text.is_empty() || text.len() > CONFIG_CLIENT {
         return Err("wants 1 to 128 characters".into());
     }
     match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/@".contains(&byte)) {

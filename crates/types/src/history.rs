@@ -8,6 +8,9 @@ use crate::{Epoch, EventId, Generation, limits};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
+/// The highest valid plan generation.
+const GENERATION_MAX: Generation = Generation::new(1 << 52);
+
 /// Identifies the plan that a node has. Nodes send it in their first message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Held {
@@ -31,7 +34,7 @@ impl Held {
     pub fn is_sound(&self) -> bool {
         self.cluster.len() <= limits::IDENTITY_BYTES
             && !self.cluster.chars().any(char::is_control)
-            && self.generation <= limits::GENERATION_MAX
+            && self.generation <= GENERATION_MAX
     }
 }
 

@@ -22,6 +22,8 @@ use crate::{ByteSize, DurationMs, MilliCpu, Name, NamespacePath, SecretKey, Stop
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// How often instances of a deploy may fail before the deploy does.
+const DEPLOY_ATTEMPTS: u32 = 3;
 /// The only schema number so far.
 pub const SCHEMA: u32 = 1;
 
@@ -126,10 +128,10 @@ pub struct Process {
     /// Whether a small init is process 1, which reaps orphans and forwards signals. Off for images that bring their own.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
     pub init: bool,
-    /// The size of `/dev/shm`; absent means half of the memory cap, and [`limits::SHM`] at the least.
+    /// The size of `/dev/shm`; absent means half of the memory cap, and `SHM` at the least.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shm: Option<ByteSize>,
-    /// Files that one of its processes may have open; absent means the default of [`limits::OPEN_FILES`].
+    /// Files that one of its processes may have open; absent means the default of `OPEN_FILES`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
     /// Processes and threads in one instance.
@@ -430,5 +432,5 @@ fn default_deadline() -> DurationMs {
 }
 
 fn default_attempts() -> u32 {
-    limits::DEPLOY_ATTEMPTS
+    DEPLOY_ATTEMPTS
 }

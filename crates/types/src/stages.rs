@@ -1,8 +1,15 @@
 //! The stages of a configuration rollout: `canary-1,canary-2;10%:10m;50%:30m`.
 
-use crate::{ClientId, DurationMs, ParseError, limits};
+use crate::{ClientId, DurationMs, ParseError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
+
+/// Stages of a rollout.
+const CONFIG_STAGES: usize = 16;
+/// Clients that all stages of a release name.
+const CONFIG_NAMED_CLIENTS: usize = 256;
+/// The maximum bake time of a stage.
+const CONFIG_BAKE: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
 
 /// Which clients get a new release, and for how long before the next stage.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -43,7 +50,7 @@ fn stage(text: &str, before: u8) -> Result<RolloutStage, &'static str> {
         }
         None => (text, None),
     };
-    if bake.is_some_and(|bake| bake > limits::CONFIG_BAKE) {
+    if bake.is_some_and(|bake| bake > CONFIG_BAKE) {
         return Err("wants stages of at most 30 days");
     }
     let (mut clients, mut percent) = (BTreeSet::new(), None);
@@ -79,7 +86,7 @@ impl FromStr for Stages {
         }
         let (mut stages, mut named) = (Vec::new(), 0);
         for one in text.split(';').map(str::trim) {
-            if stages.len() == limits::CONFIG_STAGES {
+            if stages.len() == CONFIG_STAGES {
                 return Err(wrong("wants at most 16 stages"));
             }
             let before = stages.last().map_or(0, |stage: &RolloutStage| stage.percent);
@@ -87,7 +94,7 @@ impl FromStr for Stages {
             named += stage.clients.len();
             stages.push(stage);
         }
-        match named > limits::CONFIG_NAMED_CLIENTS {
+        match named > CONFIG_NAMED_CLIENTS {
             true => Err(wrong("wants at most 256 clients by name")),
             false => Ok(Self(stages.into())),
         }

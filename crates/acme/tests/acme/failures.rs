@@ -3,7 +3,7 @@
 use crate::world::{Stage, span};
 use holdfast_acme::Host;
 use holdfast_testkit::free_ports;
-use holdfast_types::{certificate::Cause, limits};
+use holdfast_types::certificate::Cause;
 
 /// `HOLDFAST_NAMES` sets the number of names.
 #[tokio::test]
@@ -55,8 +55,8 @@ async fn a_ca_that_is_away_costs_few_requests_and_every_name_says_why_it_waits()
     for name in &names {
         stage.failed(name, Cause::Unavailable, &["cannot reach the CA"]);
     }
-    let tries = stage.front.state().requests / limits::ACME_SENDS as usize;
-    assert!(tries <= limits::ACME_JOBS + 10, "{tries} tries");
+    let tries = stage.front.state().requests / holdfast_acme::ACME_SENDS as usize;
+    assert!(tries <= holdfast_acme::ACME_JOBS + 10, "{tries} tries");
     assert!(stage.world.state().writes <= names.len() + tries);
 }
 

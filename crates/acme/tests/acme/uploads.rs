@@ -1,7 +1,7 @@
 //! Certificates of a user's own.
 
 use holdfast_acme::check_upload;
-use holdfast_types::{Digest, Timestamp, limits};
+use holdfast_types::{Digest, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     date_time_ymd,
@@ -61,7 +61,7 @@ fn each_fault_has_its_message() {
         ((leaf.clone(), leaf.clone()), "no private key found"),
         ((leaf.replace("-----END CERTIFICATE-----", ""), key.clone()), "not valid PEM"),
         ((key.replace("PRIVATE KEY", "CERTIFICATE"), key.clone()), "cannot be read"),
-        ((leaf.repeat(limits::CHAIN_PEM / leaf.len() + 1), key.clone()), "too large"),
+        ((leaf.repeat(holdfast_acme::CHAIN_PEM / leaf.len() + 1), key.clone()), "too large"),
         (changed(|params| params.not_after = date_time_ymd(2026, 5, 1)), "expired at 2026-05-01"),
         (changed(|params| params.not_before = date_time_ymd(2026, 7, 1)), "not valid before 2026-07-01"),
         (changed(|params| params.subject_alt_names.clear()), "no DNS name"),

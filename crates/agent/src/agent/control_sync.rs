@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use holdfast_api::{LogsAsk, NodeMessage};
 use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
 use holdfast_types::{
-    VolumeId, limits,
+    DurationMs, VolumeId, limits,
     plan::{Lease, Listening, NodePlan, NodeRole, StoredImages},
 };
 use std::{
@@ -20,11 +20,19 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+/// Log requests an agent answers at once.
+const LOG_READERS: usize = 16;
+/// The interval at which a host repeats an unchanged image report, in case the server is new.
+const IMAGES_REPORT_EVERY: DurationMs = DurationMs::from_secs(60);
+/// How long a host that has booted waits for its current plan before it starts the stored one. It covers a network that
+/// comes up after the agent, or one server that does not answer.
+const BOOT_PLAN_WAIT: DurationMs = DurationMs::from_secs(10);
+
 impl Inner {
     /// Keeps the plan stream open and handles its messages.
     pub(super) async fn follow_plans(self: Arc<Self>) {
         let mut backoff = Backoff::link();
-        let readers = Arc::new(Semaphore::new(limits::LOG_READERS));
+        let readers = Arc::new(Semaphore::new(LOG_READERS));
         'open: loop {
             let opened = tokio::select! {
                 opened = self.link.stream(self.held()) => opened,
@@ -87,8 +95,8 @@ impl Inner {
                 }
             }
         };
-        if timeout(limits::BOOT_PLAN_WAIT.into(), current).await.is_err() {
-            tracing::warn!(waited = %limits::BOOT_PLAN_WAIT, "no plan from a server; starting the stored one");
+        if timeout(BOOT_PLAN_WAIT.into(), current).await.is_err() {
+            tracing::warn!(waited = %BOOT_PLAN_WAIT, "no plan from a server; starting the stored one");
         }
     }
 
@@ -148,7 +156,7 @@ impl Inner {
         loop {
             let images = self.shared.images.stored();
             let is_known = |(known, at): &(StoredImages, Instant)| {
-                *known == images && at.elapsed() < Duration::from(limits::IMAGES_REPORT_EVERY)
+                *known == images && at.elapsed() < Duration::from(IMAGES_REPORT_EVERY)
             };
             let new_images = (!sent.as_ref().is_some_and(is_known)).then_some(images);
             let lease = self.lease(new_images.clone());

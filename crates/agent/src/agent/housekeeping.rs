@@ -1,6 +1,6 @@
 //! Regular work on the host: resolver data, firewall, disk space and the image cache.
 
-use super::Inner;
+use super::{AGENT_RECONCILE, Inner};
 use crate::{
     dns::{Entry, Table},
     host::disk_pressure,
@@ -10,7 +10,7 @@ use crate::{
 };
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    Digest, InstanceId, limits,
+    Digest, DurationMs, InstanceId, limits,
     plan::{Change, Desired, InstancePlan},
 };
 use std::{
@@ -19,6 +19,13 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
+
+/// The interval at which writable layers are measured.
+const SCRATCH_LOOK: DurationMs = DurationMs::from_secs(60);
+/// The interval of image cleanup while a host has enough space.
+const IMAGES_CLEANED: DurationMs = DurationMs::from_secs(600);
+/// The minimum interval between firewall checks, however often rules are removed on the host.
+const FIREWALL_PAUSE: DurationMs = DurationMs::from_ms(500);
 
 impl Inner {
     /// Sends the instances and their readiness to the resolver after each change.
@@ -34,7 +41,7 @@ impl Inner {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
                 changed = silent.changed() => changed.expect("the sender lives in self"),
                 () = self.shared.changed.notified() => {}
-                () = sleep(Duration::from(limits::AGENT_RECONCILE)) => {}
+                () = sleep(Duration::from(AGENT_RECONCILE)) => {}
             }
         }
     }
@@ -61,25 +68,25 @@ impl Inner {
     pub(super) async fn enforce_firewall(self: Arc<Self>) {
         let monitor = RulesetMonitor::listen();
         if let Err(error) = &monitor {
-            tracing::warn!(%error, every = %limits::AGENT_RECONCILE, "removed firewall rules are noticed late");
+            tracing::warn!(%error, every = %AGENT_RECONCILE, "removed firewall rules are noticed late");
         }
         loop {
             self.shared.containers.network.enforce_firewall(self.link.servers()).await;
-            sleep(Duration::from(limits::FIREWALL_PAUSE)).await;
+            sleep(Duration::from(FIREWALL_PAUSE)).await;
             let removed = async {
                 match &monitor {
                     Ok(monitor) => monitor.changed().await,
                     Err(_) => std::future::pending().await,
                 }
             };
-            let _ = timeout(Duration::from(limits::AGENT_RECONCILE), removed).await;
+            let _ = timeout(Duration::from(AGENT_RECONCILE), removed).await;
         }
     }
 
     /// Checks how much data instances have written over their images: a restart deletes it.
     pub(super) async fn check_scratch(self: Arc<Self>) {
         loop {
-            sleep(Duration::from(limits::SCRATCH_LOOK)).await;
+            sleep(Duration::from(SCRATCH_LOOK)).await;
             let all: Vec<_> =
                 self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
             for (id, status) in all.into_iter().filter(|(_, status)| status.lock().is_running) {
@@ -100,7 +107,7 @@ impl Inner {
             let dir = &self.config.data_dir;
             let before = *self.pressure.borrow();
             let mut found = disk_pressure::judge(before, disk_pressure::space(dir));
-            if found.is_some() || cleaned.elapsed() > Duration::from(limits::IMAGES_CLEANED) {
+            if found.is_some() || cleaned.elapsed() > Duration::from(IMAGES_CLEANED) {
                 cleaned = Instant::now();
                 self.evict_images(Evict::AsNeeded).await;
                 found = disk_pressure::judge(before, disk_pressure::space(dir));

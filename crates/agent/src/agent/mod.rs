@@ -37,7 +37,7 @@ use crate::{
 };
 use holdfast_rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
 use holdfast_types::{
-    Generation, HostPattern, InstanceId,
+    DurationMs, Generation, HostPattern, InstanceId,
     history::Held,
     limits,
     plan::{Change, NodePlan, Reason},
@@ -57,6 +57,11 @@ use tokio::{
     task::{Id, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
+
+/// Instances an agent starts at once; the others wait their turn.
+pub(crate) const AGENT_STARTS: usize = 4;
+/// The interval of an agent's full reconciliation, besides those that updates trigger.
+pub(crate) const AGENT_RECONCILE: DurationMs = DurationMs::from_secs(10);
 
 /// The agent could not start.
 #[derive(Debug, thiserror::Error)]
@@ -182,7 +187,7 @@ impl Agent {
             secrets,
             journal,
             config_files: ConfigFiles::new(paths.config, config.node, Arc::clone(&link)),
-            starts: Semaphore::new(limits::AGENT_STARTS),
+            starts: Semaphore::new(AGENT_STARTS),
             image_too_large: Notify::new(),
             pressure: pressure.subscribe(),
             counts: Counts::default(),
@@ -445,7 +450,7 @@ impl Inner {
                 ended = tasks.join_next_with_id(), if !tasks.is_empty() => {
                     containers = self.supervisor_ended(ended.expect("there are tasks"), &mut owners).await;
                 }
-                () = tokio::time::sleep(Duration::from(limits::AGENT_RECONCILE)) => {}
+                () = tokio::time::sleep(Duration::from(AGENT_RECONCILE)) => {}
             }
         }
     }

@@ -23,6 +23,8 @@ use std::{
 };
 use tar::{Builder, Entry, EntryType, Header};
 
+/// How deep directories of a copy may be nested.
+const VOLUME_COPY_DEPTH: usize = 128;
 /// The name of a file until it is whole.
 const PARTIAL: &str = ".holdfast-copy";
 
@@ -53,8 +55,8 @@ fn names(path: &Path) -> io::Result<Vec<&OsStr>> {
 }
 
 fn check_depth(depth: usize) -> io::Result<()> {
-    match depth > limits::VOLUME_COPY_DEPTH {
-        true => Err(io::Error::other(format!("it is nested deeper than {}", limits::VOLUME_COPY_DEPTH))),
+    match depth > VOLUME_COPY_DEPTH {
+        true => Err(io::Error::other(format!("it is nested deeper than {}", VOLUME_COPY_DEPTH))),
         false => Ok(()),
     }
 }

@@ -11,6 +11,7 @@
 mod tree;
 
 use crate::{
+    agent::AGENT_RECONCILE,
     control_link::ControlLink,
     runtime::{
         container::{Containers, StartError},
@@ -125,7 +126,7 @@ impl ConfigFiles {
             let plan = plans.borrow_and_update().clone();
             self.apply(plan.as_deref(), containers).await;
             loop {
-                match timeout(limits::AGENT_RECONCILE.into(), plans.changed()).await {
+                match timeout(AGENT_RECONCILE.into(), plans.changed()).await {
                     Ok(Ok(())) => break,
                     // The agent is ending, and this task with it.
                     Ok(Err(_)) => return std::future::pending().await,

@@ -11,6 +11,7 @@
 //! the resolver crashes or is upgraded, queries wait there for the next one. The reasons are in
 //! docs/decisions/0051-names-and-health-checks.md.
 
+use holdfast_types::DurationMs;
 mod message;
 mod nameservers;
 mod server;
@@ -24,5 +25,9 @@ pub(crate) use table::{Entry, Table};
 
 pub use server::run as resolve;
 
+/// The probe interval of an instance that has not responded yet.
+pub(crate) const PROBE_FIRST: DurationMs = DurationMs::from_ms(50);
+/// How long a resolver waits for one nameserver of its host. Clients wait 5 s for all of it.
+pub(crate) const RESOLVER_UPSTREAM: DurationMs = DurationMs::from_secs(1);
 /// The name with which the agent queries the status of its resolver, in the class for such queries (RFC 4892).
 const STATUS: &str = "status.holdfast";

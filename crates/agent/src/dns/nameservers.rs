@@ -1,6 +1,6 @@
 //! Queries the nameservers of the host.
 
-use holdfast_types::limits;
+use super::RESOLVER_UPSTREAM;
 use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};
 use std::{
@@ -14,6 +14,9 @@ use tokio::{
     time::timeout,
 };
 
+/// Host nameservers that are queried, as in the C library; also the attempts if there is only one.
+const RESOLVER_UPSTREAMS: usize = 3;
+
 /// Parses the nameservers of a `resolv.conf`. The default is the host itself, as in the C library.
 pub(super) fn nameservers(text: &str) -> Vec<SocketAddr> {
     let lines = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
@@ -22,7 +25,7 @@ pub(super) fn nameservers(text: &str) -> Vec<SocketAddr> {
     if found.is_empty() {
         found.push((Ipv4Addr::LOCALHOST, 53).into());
     }
-    found.truncate(limits::RESOLVER_UPSTREAMS);
+    found.truncate(RESOLVER_UPSTREAMS);
     found
 }
 
@@ -75,11 +78,11 @@ pub(super) async fn ask(
     question: &[u8],
     protocol: Protocol,
 ) -> Result<Vec<u8>, NoAnswer> {
-    let limit = Duration::from(limits::RESOLVER_UPSTREAM);
+    let limit = Duration::from(RESOLVER_UPSTREAM);
     let first = preferred.get(servers);
     let mut refusals = Vec::new();
     // A single nameserver is queried several times, because packets can be lost.
-    for attempt in first..first + servers.len().max(limits::RESOLVER_UPSTREAMS) {
+    for attempt in first..first + servers.len().max(RESOLVER_UPSTREAMS) {
         if refusals.len() >= servers.len() {
             break;
         }

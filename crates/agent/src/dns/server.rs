@@ -1,12 +1,13 @@
 //! The process of the resolver: `holdfast resolver DIRECTORY`. Standard input and output are its sockets.
 
 use super::{
+    RESOLVER_UPSTREAM,
     message::Question,
     nameservers::{self, NoAnswer, Protocol},
     table::{Entry, Found, Table},
 };
 use crate::process::helper;
-use holdfast_types::limits;
+use holdfast_types::DurationMs;
 use parking_lot::Mutex;
 use rustix::fs::Stat;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,12 @@ use std::{
 };
 use tokio::{net::TcpStream, time::timeout};
 
+/// Concurrent queries of all instances at a host's resolver.
+const RESOLVER_QUESTIONS: usize = 2048;
+/// Concurrent queries of one instance.
+const RESOLVER_QUESTIONS_OF_ONE: usize = 256;
+/// How long a connection to a resolver may be silent.
+const RESOLVER_IDLE: DurationMs = DurationMs::from_secs(10);
 /// The file with the instances, written by the agent.
 pub(super) const TABLE: &str = "table.json";
 
@@ -60,7 +67,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let _ = timeout(Duration::from(limits::RESOLVER_UPSTREAM) * 5, finished).await;
+        let _ = timeout(Duration::from(RESOLVER_UPSTREAM) * 5, finished).await;
         Ok(())
     })
 }
@@ -193,7 +200,7 @@ impl Server {
     /// Answers all queries of a connection: the C library sends those for both address families on the same one.
     async fn serve_connection(&self, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
         let Some(_permit) = self.admit(from) else { return Ok(()) };
-        let idle = Duration::from(limits::RESOLVER_IDLE);
+        let idle = Duration::from(RESOLVER_IDLE);
         while let Ok(question) = timeout(idle, nameservers::read(&mut stream)).await {
             let Some(answer) = self.answer(from, &question?, Protocol::Tcp).await else { break };
             timeout(idle, nameservers::write(&mut stream, &answer)).await??;
@@ -205,7 +212,7 @@ impl Server {
         let mut running = self.running.lock();
         let all: usize = running.values().sum();
         let own = running.entry(client).or_default();
-        if *own >= limits::RESOLVER_QUESTIONS_OF_ONE || all >= limits::RESOLVER_QUESTIONS {
+        if *own >= RESOLVER_QUESTIONS_OF_ONE || all >= RESOLVER_QUESTIONS {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return None;
         }

@@ -1,17 +1,19 @@
 //! The agent's side of the resolver: writes its table, and starts it again when it ends.
 
+use super::{PROBE_FIRST, RESOLVER_UPSTREAM};
 use super::{
     STATUS,
     server::{Report, TABLE},
     table::{Entry, Table},
 };
 use crate::{
+    agent::AGENT_RECONCILE,
     instance::supervisor::add_one,
     process::helper::{Helper, is_same_program},
     runtime::monitor::Process,
 };
 use holdfast_rt::Backoff;
-use holdfast_types::{StopSignal, limits};
+use holdfast_types::StopSignal;
 use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use simple_dns::{CLASS, Name, Packet, Question, TYPE, rdata::RData};
@@ -26,6 +28,8 @@ use std::{
 };
 use tokio::{net::UdpSocket, sync::watch, time::timeout};
 
+/// Connections that wait to be taken by a resolver.
+const RESOLVER_BACKLOG: i32 = 128;
 const PORT: u16 = 53;
 
 /// The status of the resolver.
@@ -127,7 +131,7 @@ impl ResolverSupervisor {
     pub(crate) async fn run(&self) {
         let Some(helper) = &self.helper else { return std::future::pending().await };
         while !helper.directory.join(TABLE).exists() {
-            tokio::time::sleep(Duration::from(limits::PROBE_FIRST)).await;
+            tokio::time::sleep(Duration::from(PROBE_FIRST)).await;
         }
         let mut backoff = Backoff::restart();
         let mut running = helper.find();
@@ -181,7 +185,7 @@ impl ResolverSupervisor {
     async fn watch(&self, process: &Process) {
         let mut silent = None;
         loop {
-            let report = timeout(Duration::from(limits::RESOLVER_UPSTREAM), self.ask()).await;
+            let report = timeout(Duration::from(RESOLVER_UPSTREAM), self.ask()).await;
             let report = report.ok().and_then(Result::ok);
             let trouble = match (&report, silent) {
                 (Some(report), Some(before)) if report.silent > before => {
@@ -203,7 +207,7 @@ impl ResolverSupervisor {
                 _ => {}
             }
             *self.status.lock() = Status { report, trouble };
-            if timeout(Duration::from(limits::AGENT_RECONCILE), process.ended()).await.is_ok() {
+            if timeout(Duration::from(AGENT_RECONCILE), process.ended()).await.is_ok() {
                 return;
             }
         }
@@ -253,7 +257,7 @@ impl Sockets {
         };
         let listen = || -> io::Result<Self> {
             let (udp, tcp) = (bind(Type::DGRAM, Protocol::UDP)?, bind(Type::STREAM, Protocol::TCP)?);
-            tcp.listen(limits::RESOLVER_BACKLOG)?;
+            tcp.listen(RESOLVER_BACKLOG)?;
             Ok(Self { udp: udp.into(), tcp: tcp.into() })
         };
         listen().map_err(|error| {

@@ -1,8 +1,11 @@
 //! The capacity of this machine for instances.
 
-use holdfast_types::{ByteSize, MilliCpu, limits, plan::Capacity};
+use holdfast_types::{ByteSize, MilliCpu, plan::Capacity};
 
-/// The processors and the available memory: the total without [`limits::MEMORY_HEADROOM`] and a sixteenth, which the system
+/// Memory of a machine that is not given to instances: this much and a sixteenth of the whole.
+const MEMORY_HEADROOM: ByteSize = ByteSize::from_mib(256);
+
+/// The processors and the available memory: the total without [`MEMORY_HEADROOM`] and a sixteenth, which the system
 /// and the agent need.
 pub fn capacity() -> Capacity {
     let known = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -20,7 +23,7 @@ fn total_memory(meminfo: &str) -> u64 {
 }
 
 fn available(total: u64) -> ByteSize {
-    let available = total.saturating_sub(total / 16).saturating_sub(limits::MEMORY_HEADROOM.bytes());
+    let available = total.saturating_sub(total / 16).saturating_sub(MEMORY_HEADROOM.bytes());
     ByteSize::from_mib(available >> 20)
 }
 

@@ -4,11 +4,14 @@
 //! pax. Sparse files are refused: image builders do not write them, and they could exceed the size limit.
 
 use super::{error::PullError, stream::Stream, tree::Attributes};
+use crate::image::tree::IMAGE_PATH;
 use bytes::Bytes;
-use holdfast_types::limits;
 use rustix::fs::Timespec;
 use std::ops::Range;
 use tar::{EntryType, Header, PaxExtensions};
+
+/// Extended headers of one file in a layer.
+const IMAGE_HEADER: usize = 1 << 20;
 
 /// The type of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,10 +116,10 @@ impl<'a> Members<'a> {
                 .ok_or_else(|| malformed("a size is not a number"))?;
             self.begin(size);
             match kind {
-                EntryType::GNULongName => extended.path = Some(self.text(limits::IMAGE_PATH)?),
-                EntryType::GNULongLink => extended.link = Some(self.text(limits::IMAGE_PATH)?),
+                EntryType::GNULongName => extended.path = Some(self.text(IMAGE_PATH)?),
+                EntryType::GNULongLink => extended.link = Some(self.text(IMAGE_PATH)?),
                 EntryType::XHeader => {
-                    let bytes = self.whole(limits::IMAGE_HEADER)?;
+                    let bytes = self.whole(IMAGE_HEADER)?;
                     extended.read_pax(&bytes)?;
                 }
                 // It applies to all members, and has nothing that is needed here.

@@ -132,7 +132,7 @@ mod tests {
             fs::write(layer.join("all"), number.to_string()).expect("written");
             layer
         };
-        (0..holdfast_types::limits::IMAGE_LAYERS).map(make).collect()
+        (0..holdfast_oci::IMAGE_LAYERS).map(make).collect()
     }
 
     #[test]

@@ -16,9 +16,12 @@ use super::{
     unpack,
 };
 use holdfast_oci::{Descriptor, ImageConfig, ImageManifest, Platform, Source, Standing};
-use holdfast_types::{Digest, limits, plan::PinnedImage, registry::Credential};
+use holdfast_types::{Digest, plan::PinnedImage, registry::Credential};
 use std::{fs, io::Read, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
+
+/// Layers of one image that are fetched at once, as Docker does it.
+const IMAGE_DOWNLOADS: usize = 3;
 
 /// The compressed content of a layer.
 enum Packed {
@@ -64,7 +67,7 @@ pub(crate) async fn pull(
     if store.free().is_ok_and(|free| free.bytes() < packed) {
         return Err(PullError::Disk(std::io::ErrorKind::StorageFull.into()).for_layers(packed));
     }
-    let (slots, mut missing) = (Arc::new(Semaphore::new(limits::IMAGE_DOWNLOADS)), Vec::new());
+    let (slots, mut missing) = (Arc::new(Semaphore::new(IMAGE_DOWNLOADS)), Vec::new());
     for (number, blob) in manifest.layers.iter().enumerate().skip(layers.len()) {
         let packed = match store.blobs.cached(&blob.digest).await {
             Some(file) => Packed::Cached(file),

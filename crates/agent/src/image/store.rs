@@ -14,7 +14,7 @@ use futures_util::{
 };
 use holdfast_oci::{Descriptor, ImageConfig, Registries, Source};
 use holdfast_types::{
-    ByteSize, Digest, Timestamp, limits,
+    ByteSize, Digest, DurationMs, Timestamp, limits,
     plan::{PinnedImage, StoredImage, StoredImages},
     registry::Credential,
 };
@@ -31,6 +31,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 use tokio::sync::Semaphore;
+
+/// Images a host fetches at once; the others wait their turn. A slow registry holds up its own images only
+/// until there are this many.
+const IMAGE_PULLS: usize = 8;
+/// The delay between a pull and the sync of its layers, so that instances start first.
+const IMAGE_SETTLED: DurationMs = DurationMs::from_secs(3);
+/// How long an image stays on a host that has no instance of it and may not have to roll back to it.
+const IMAGE_UNUSED: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// A cached image. It is not evicted while this is referenced.
 #[derive(Debug)]
@@ -49,7 +57,7 @@ pub struct UnpackedImage {
 /// How many unused images are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evict {
-    /// Those not used for [`limits::IMAGE_UNUSED`], and more while less than [`limits::DISK_ENOUGH`] is free.
+    /// Those not used for [`IMAGE_UNUSED`], and more while less than [`limits::DISK_ENOUGH`] is free.
     AsNeeded,
     /// All, because an image did not fit.
     Everything,
@@ -184,7 +192,7 @@ impl ImageStore {
             });
             tokio::spawn(async move {
                 // The instances that start now need the disk first.
-                tokio::time::sleep(limits::IMAGE_SETTLED.into()).await;
+                tokio::time::sleep(IMAGE_SETTLED.into()).await;
                 if let Err(error) = tokio::task::spawn_blocking(move || store.sync()).await {
                     tracing::error!(%error, "syncing layers has failed");
                 }
@@ -232,8 +240,8 @@ impl ImageStore {
         loop {
             freed += store.remove_unused_layers()?;
             let unused_since = match is_enough() {
-                true => now - Duration::from(limits::IMAGE_UNUSED),
-                false => now + Duration::from(limits::IMAGE_UNUSED),
+                true => now - Duration::from(IMAGE_UNUSED),
+                false => now + Duration::from(IMAGE_UNUSED),
             };
             let Some(oldest) = store.state.lock().take_oldest(keep, unused_since) else { break };
             fs::remove_file(record::path(&store.records(), &oldest)).or_else(ok_if_missing)?;
@@ -465,7 +473,7 @@ fn open(dir: &Path, registries: Registries) -> io::Result<Inner> {
         registries,
         state: Mutex::default(),
         sync: Mutex::default(),
-        slots: Semaphore::new(limits::IMAGE_PULLS),
+        slots: Semaphore::new(IMAGE_PULLS),
         next: AtomicU64::new(0),
         started: AtomicU64::new(0),
         failed: AtomicU64::new(0),

@@ -12,6 +12,9 @@ use std::{
     thread::{self, JoinHandle},
 };
 
+/// Files in an image.
+pub(super) const IMAGE_FILES: u64 = 1_000_000;
+
 /// The size of an image so far, checked against its limits. Bytes are counted after decompression, which stops
 /// decompression bombs.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,8 +56,8 @@ impl Budget {
     /// Counts one more file, directory, link or other entry.
     pub(crate) fn file(&mut self) -> Result<(), PullError> {
         self.files += 1;
-        if self.files > limits::IMAGE_FILES {
-            return Err(PullError::Image(format!("it has more than {} files", limits::IMAGE_FILES)));
+        if self.files > IMAGE_FILES {
+            return Err(PullError::Image(format!("it has more than {} files", IMAGE_FILES)));
         }
         Ok(())
     }

@@ -8,7 +8,6 @@
 //! - The layers below are never changed: other images share them. Files that this layer changes are copied first.
 
 use super::{error::PullError, stream::Budget};
-use holdfast_types::limits;
 use rustix::{
     fd::{AsFd, BorrowedFd, OwnedFd},
     fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags},
@@ -21,6 +20,11 @@ use std::{
     path::Path,
     rc::Rc,
 };
+
+/// Directories inside one another in an image.
+pub(super) const IMAGE_DEPTH: usize = 256;
+/// A path or a link in a layer.
+pub(super) const IMAGE_PATH: usize = 4096;
 
 /// The tree of a layer.
 pub(crate) struct Tree {
@@ -105,8 +109,8 @@ const HANDLE: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOF
 
 /// Splits and validates the path of a member. The root has no parts.
 pub(crate) fn parts(path: &[u8]) -> Result<Vec<&[u8]>, PullError> {
-    if path.len() > limits::IMAGE_PATH {
-        return Err(PullError::Image(format!("a path has more than {} bytes", limits::IMAGE_PATH)));
+    if path.len() > IMAGE_PATH {
+        return Err(PullError::Image(format!("a path has more than {} bytes", IMAGE_PATH)));
     }
     let parts: Vec<&[u8]> =
         path.split(|byte| *byte == b'/').filter(|part| !part.is_empty() && *part != b".").collect();
@@ -318,7 +322,7 @@ impl Tree {
                 }
                 Lookup::Link(target) => {
                     links += 1;
-                    if links > LINKS || todo.len() > limits::IMAGE_PATH {
+                    if links > LINKS || todo.len() > IMAGE_PATH {
                         return Err(not_a_directory(&part));
                     }
                     if target.starts_with(b"/") {
@@ -476,11 +480,8 @@ fn c_name(part: &[u8]) -> CString {
 }
 
 fn check_depth(depth: usize) -> Result<(), PullError> {
-    if depth > limits::IMAGE_DEPTH {
-        return Err(PullError::Image(format!(
-            "its directories are nested deeper than {}",
-            limits::IMAGE_DEPTH
-        )));
+    if depth > IMAGE_DEPTH {
+        return Err(PullError::Image(format!("its directories are nested deeper than {}", IMAGE_DEPTH)));
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use super::{
     tree::{self, Entry, Tree},
     whiteout::{self, Whiteout},
 };
+use crate::image::tree::IMAGE_PATH;
 use holdfast_types::Digest;
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use std::{
@@ -93,10 +94,7 @@ fn file(tree: &Tree, entry: &Entry, member: &Member, members: &mut Members<'_>) 
 }
 
 fn symlink(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError> {
-    if member.link.is_empty()
-        || member.link.len() >= holdfast_types::limits::IMAGE_PATH
-        || member.link.contains(&0)
-    {
+    if member.link.is_empty() || member.link.len() >= IMAGE_PATH || member.link.contains(&0) {
         return Err(PullError::Image("it has a symbolic link with an invalid path".into()));
     }
     // The target need not be checked: links are resolved within the root, here and in the instance.

@@ -2,6 +2,7 @@
 
 use super::overlay;
 use super::{error::PullError, stream::Budget, tree::Tree, unpack};
+use crate::{image::stream::IMAGE_FILES, image::tree::IMAGE_DEPTH};
 use holdfast_types::{Digest, limits};
 use proptest::prelude::*;
 use rustix::fd::{AsRawFd, OwnedFd};
@@ -380,10 +381,10 @@ fn pax(key: &str, value: &str) -> Vec<u8> {
 
 #[test]
 fn too_deep_and_too_many_are_refused() {
-    let deep = "d/".repeat(limits::IMAGE_DEPTH + 1);
+    let deep = "d/".repeat(IMAGE_DEPTH + 1);
     assert!(Bench::new().refusal(&[archive(&[dir(&deep)])]).contains("nested deeper"));
     // A link is no ladder to get deeper.
-    let half = "d/".repeat(limits::IMAGE_DEPTH - 10);
+    let half = "d/".repeat(IMAGE_DEPTH - 10);
     let ladder = archive(&[
         dir(&half),
         symlink("l", half.trim_end_matches('/')),
@@ -394,7 +395,7 @@ fn too_deep_and_too_many_are_refused() {
     let part = "x".repeat(256);
     assert!(Bench::new().refusal(&[archive(&[file(&part, "")])]).contains("invalid file name"));
     let mut budget = Budget::default();
-    for _ in 0..limits::IMAGE_FILES {
+    for _ in 0..IMAGE_FILES {
         budget.file().expect("within the limit");
     }
     assert!(budget.file().expect_err("too many").to_string().contains("1000000 files"));

@@ -4,6 +4,9 @@ use holdfast_types::{EnvId, HostPattern, Name, limits, plan::InstanceSpec};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Processes for which an agent remembers an unclean last stop.
+const BAD_STOPS: usize = 1024;
+
 /// The status of one instance, shared by its supervisor and the lease.
 #[derive(Debug, Default)]
 pub(crate) struct InstanceStatus {
@@ -52,7 +55,7 @@ impl UncleanStops {
         let key = (spec.env_id, spec.process.clone());
         let mut all = self.0.lock();
         all.remove(&key);
-        if let Some(problem) = problem.filter(|_| all.len() < limits::BAD_STOPS) {
+        if let Some(problem) = problem.filter(|_| all.len() < BAD_STOPS) {
             all.insert(key, problem);
         }
     }

@@ -1,8 +1,8 @@
 //! The output of real instances with the real monitor.
 
 use super::*;
+use crate::{logs::INSTANCE_LOG, logs::LOG_FILE};
 use holdfast_api::LogSelect;
-use holdfast_types::limits;
 
 impl Host {
     /// The agent's response to a request for all stored output of an instance.
@@ -79,7 +79,7 @@ async fn the_newest_output_of_a_fast_writer_can_be_read_at_any_moment() {
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else { continue };
         assert_eq!(numbers.len(), last - first + 1, "lines are missing between {first} and {last}");
         assert!(
-            *first == 0 || log.len() as u64 >= limits::INSTANCE_LOG.bytes(),
+            *first == 0 || log.len() as u64 >= INSTANCE_LOG.bytes(),
             "only {} bytes are left before line {last}",
             log.len()
         );
@@ -93,5 +93,5 @@ async fn the_newest_output_of_a_fast_writer_can_be_read_at_any_moment() {
         let files = std::fs::read_dir(logs).expect("a directory").flatten();
         files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     };
-    wait_until("what is old was removed", || size() <= 2 * limits::LOG_FILE.bytes()).await;
+    wait_until("what is old was removed", || size() <= 2 * LOG_FILE.bytes()).await;
 }

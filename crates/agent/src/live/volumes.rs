@@ -1,6 +1,7 @@
 //! Volumes with a real pool and real instances.
 
 use super::*;
+use crate::agent::AGENT_STARTS;
 use holdfast_types::{
     ByteSize, DurationMs,
     plan::Reason,
@@ -172,7 +173,7 @@ async fn there_is_one_writer_whatever_the_plan_says_and_across_a_restart_of_the_
 #[tokio::test]
 async fn waiting_instances_do_not_keep_others_from_starting() {
     let (mut host, (number, other)) = (Host::new(), new_id());
-    let waiting: Vec<Planned> = (0..holdfast_types::limits::AGENT_STARTS).map(|_| writer("w", 1)).collect();
+    let waiting: Vec<Planned> = (0..AGENT_STARTS).map(|_| writer("w", 1)).collect();
     host.start_agent().await;
     host.plan_volume(&waiting.iter().collect::<Vec<_>>(), |_| ());
     for (id, ..) in &waiting {

@@ -1,7 +1,7 @@
 //! Receives the access logs of this node's instances from edges ([`holdfast_types::access_log`]).
 
 use super::Store;
-use holdfast_types::{InstanceId, Timestamp, access_log, limits, plan::NodePlan};
+use holdfast_types::{DurationMs, InstanceId, Timestamp, access_log, limits, plan::NodePlan};
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
@@ -15,6 +15,9 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
+
+/// How long an agent waits for the rest of a batch.
+const ACCESS_LOG_READ: DurationMs = DurationMs::from_secs(2);
 
 /// Listens for edges, from the first plan that has an instance: its address names the socket.
 pub(crate) async fn receive(store: Arc<Store>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
@@ -60,7 +63,7 @@ async fn take(store: &Arc<Store>, mut edge: UnixStream) -> io::Result<()> {
     }
     let mut batch = String::new();
     let mut bounded = (&mut edge).take(limits::ACCESS_LOG_BATCH as u64);
-    timeout(limits::ACCESS_LOG_READ.into(), bounded.read_to_string(&mut batch)).await??;
+    timeout(ACCESS_LOG_READ.into(), bounded.read_to_string(&mut batch)).await??;
     let store = Arc::clone(store);
     let refused = tokio::task::spawn_blocking(move || append(&store, &batch)).await?;
     edge.write_u32(refused).await

@@ -14,12 +14,13 @@ pub(crate) use deliver::{Delivery, deliver, forget_others};
 pub use deliver::{Receiver, UnknownReceiver};
 pub(crate) use store::Store;
 
+use crate::logs::deliver::LOG_LOOK;
 use bytes::Bytes;
 use cursor::{Cursor, Step};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_api::{LogLine, LogRow, LogStream, LogsAsk};
 use holdfast_rt::{Clock, SystemClock};
-use holdfast_types::limits;
+use holdfast_types::{ByteSize, DurationMs};
 use lines::{Joiner, Line};
 use std::{
     collections::VecDeque,
@@ -29,6 +30,14 @@ use std::{
 };
 use store::{Position, Writer, pause};
 
+/// The size at which an instance's log file is rotated.
+pub(crate) const LOG_FILE: ByteSize = ByteSize::from_mib(4);
+/// The interval at which a host evicts logs by age and size.
+const LOGS_EVICT: DurationMs = DurationMs::from_secs(60);
+/// The polling interval of a followed log.
+const LOG_POLL: DurationMs = DurationMs::from_ms(100);
+/// The minimum of an instance's newest output that its host keeps.
+pub(crate) const INSTANCE_LOG: ByteSize = ByteSize::from_mib(10);
 /// The size of one part of an answer.
 const PART: usize = 64 << 10;
 /// After so many reads without new text an incomplete line is sent.
@@ -83,7 +92,7 @@ fn text_of(reader: Merged) -> BoxStream<'static, Bytes> {
                 (true, Step::Ended) => return None,
                 (false, Step::Ended) => return Some((text.into(), None)),
                 (false, _) => return Some((Bytes::from(text), Some(reader))),
-                (true, _) => tokio::time::sleep(Duration::from(limits::LOG_POLL)).await,
+                (true, _) => tokio::time::sleep(Duration::from(LOG_POLL)).await,
             }
         }
     };
@@ -112,7 +121,7 @@ pub(crate) async fn rotate(store: Arc<Store>) {
 pub(crate) async fn compress_and_evict(store: Arc<Store>) {
     let mut evicted: Option<Instant> = None;
     loop {
-        let is_due = evicted.is_none_or(|at| at.elapsed() >= Duration::from(limits::LOGS_EVICT));
+        let is_due = evicted.is_none_or(|at| at.elapsed() >= Duration::from(LOGS_EVICT));
         let store = Arc::clone(&store);
         let work = tokio::task::spawn_blocking(move || {
             store.compress();
@@ -126,7 +135,7 @@ pub(crate) async fn compress_and_evict(store: Arc<Store>) {
         if is_due {
             evicted = Some(Instant::now());
         }
-        tokio::time::sleep(limits::LOG_LOOK.into()).await;
+        tokio::time::sleep(LOG_LOOK.into()).await;
     }
 }
 

@@ -228,7 +228,7 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
     let only = |stream| LogSelect { stream: Some(stream), ..select() };
     assert_eq!(chosen(&store, only(LogStream::Access)).await, "[access] a\n[access] b\n");
     // Five files.
-    let large = "x".repeat(limits::LOG_FILE.bytes() as usize / 128);
+    let large = "x".repeat(LOG_FILE.bytes() as usize / 128);
     (0..5 * 128).for_each(|_| request("04.0", &large));
     request("05.0", "last");
     store.archive(ID, Timestamp::ZERO).expect("archived");

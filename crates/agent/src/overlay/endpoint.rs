@@ -1,6 +1,8 @@
 //! Addresses of this host in the network below the tunnel. A connected UDP socket asks the routing table, and sends
 //! nothing.
 
+use super::OVERLAY_RETRY;
+use crate::overlay::links::OVERLAY_MTU_MIN;
 use holdfast_types::{limits, overlay::OverlayPlan};
 use rustix::net::sockopt;
 use sha2::{Digest as _, Sha256};
@@ -32,7 +34,7 @@ pub(super) async fn detect(plan: &OverlayPlan, servers: &[String]) -> Option<IpA
 async fn resolve(url: &str) -> Vec<IpAddr> {
     let Some(url) = reqwest::Url::parse(url).ok() else { return Vec::new() };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    match tokio::time::timeout(limits::OVERLAY_RETRY.into(), tokio::net::lookup_host((host, 0))).await {
+    match tokio::time::timeout(OVERLAY_RETRY.into(), tokio::net::lookup_host((host, 0))).await {
         Ok(Ok(found)) => found.map(|found| found.ip()).collect(),
         _ => Vec::new(),
     }
@@ -67,7 +69,7 @@ pub(super) fn mtu_limit(to: SocketAddr) -> u16 {
     });
     match inner.and_then(|inner| u16::try_from(inner).ok()) {
         // WireGuard pads packets to a multiple of 16 bytes.
-        Some(inner) if inner < limits::OVERLAY_MTU_MAX => (inner / 16 * 16).max(limits::OVERLAY_MTU_MIN),
+        Some(inner) if inner < limits::OVERLAY_MTU_MAX => (inner / 16 * 16).max(OVERLAY_MTU_MIN),
         _ => limits::OVERLAY_MTU_MAX,
     }
 }

@@ -1,8 +1,17 @@
 //! What the probes of one link mean.
 
 use holdfast_api::Link;
-use holdfast_types::{limits, overlay::Peer};
+use holdfast_types::overlay::Peer;
 use std::{collections::VecDeque, time::Duration};
+
+/// A link is down after this many lost probes in a row.
+const OVERLAY_DOWN_AFTER: usize = 3;
+/// The number of probes that loss is calculated from.
+const OVERLAY_LOSS_WINDOW: usize = 20;
+/// The path MTU is measured again after this many probes of a link.
+const OVERLAY_MTU_EVERY: u32 = 10;
+/// The smallest MTU that IPv6 allows.
+pub(super) const OVERLAY_MTU_MIN: u16 = 1280;
 
 /// The measurements of the link to one peer.
 #[derive(Debug, Default)]
@@ -21,18 +30,17 @@ impl LinkState {
     /// Records a probe.
     pub(super) fn record(&mut self, round_trip: Option<Duration>) {
         // The wait for the first handshake is not loss.
-        if round_trip.is_some() && self.probes.len() < limits::OVERLAY_LOSS_WINDOW && self.median().is_none()
-        {
+        if round_trip.is_some() && self.probes.len() < OVERLAY_LOSS_WINDOW && self.median().is_none() {
             self.probes.clear();
         }
         self.probes.push_front(round_trip);
-        self.probes.truncate(limits::OVERLAY_LOSS_WINDOW);
+        self.probes.truncate(OVERLAY_LOSS_WINDOW);
         self.mtu_due_in = self.mtu_due_in.saturating_sub(1);
     }
 
     /// Records a measurement of the MTU. Returns whether it has changed.
     pub(super) fn record_mtu(&mut self, mtu: u16) -> bool {
-        self.mtu_due_in = limits::OVERLAY_MTU_EVERY;
+        self.mtu_due_in = OVERLAY_MTU_EVERY;
         self.mtu.replace(mtu) != Some(mtu)
     }
 
@@ -48,12 +56,12 @@ impl LinkState {
 
     /// The MTU for routes, once it is measured.
     pub(super) fn route_mtu(&self) -> Option<u16> {
-        self.mtu.map(|mtu| mtu.max(limits::OVERLAY_MTU_MIN))
+        self.mtu.map(|mtu| mtu.max(OVERLAY_MTU_MIN))
     }
 
     /// Whether the last probes were all lost.
     pub(super) fn is_down(&self) -> bool {
-        self.lost_in_a_row() >= limits::OVERLAY_DOWN_AFTER
+        self.lost_in_a_row() >= OVERLAY_DOWN_AFTER
     }
 
     /// How many probes were lost since the last answer.
@@ -114,7 +122,7 @@ impl LinkState {
             format!(
                 "MTU black hole: small packets reach {name} at {endpoint}, but packets of {} bytes are lost. Set the \
                  real MTU on the network interfaces of both hosts, or allow ICMP \"packet too big\" on the path",
-                limits::OVERLAY_MTU_MIN
+                OVERLAY_MTU_MIN
             )
         })
     }
@@ -148,6 +156,6 @@ mod tests {
         assert!(error(&state).contains("blocked towards 192.0.2.1:51820") && !state.is_silent());
         state.record(answer);
         assert!(state.record_mtu(0) && error(&state).starts_with("MTU black hole"));
-        assert_eq!(state.route_mtu(), Some(limits::OVERLAY_MTU_MIN));
+        assert_eq!(state.route_mtu(), Some(OVERLAY_MTU_MIN));
     }
 }

@@ -20,7 +20,7 @@ mod wireguard;
 
 use holdfast_api::{ClientError, NodeClient, OverlayReport};
 use holdfast_rt::RealDisk;
-use holdfast_types::{NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
+use holdfast_types::{DurationMs, NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
 use std::{
     collections::BTreeSet,
     io,
@@ -33,6 +33,8 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tunnel::Tunnel;
 
+/// The delay before a failed request about the overlay is repeated.
+pub const OVERLAY_RETRY: DurationMs = DurationMs::from_secs(1);
 /// The file with the plan.
 const PLAN: &str = "plan.json";
 
@@ -123,7 +125,7 @@ async fn store(path: PathBuf, bytes: Vec<u8>) -> io::Result<()> {
 fn retry_delay(error: &ClientError) -> Duration {
     match error {
         ClientError::Problem(_) => limits::OVERLAY_CHECK.into(),
-        _ => limits::OVERLAY_RETRY.into(),
+        _ => OVERLAY_RETRY.into(),
     }
 }
 

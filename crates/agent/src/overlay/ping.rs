@@ -1,5 +1,6 @@
 //! ICMPv6 echo through the tunnel. The peer's kernel answers, so a link can be measured while its agent restarts.
 
+use crate::overlay::links::OVERLAY_MTU_MIN;
 use holdfast_types::limits;
 use rustix::net::sockopt::{self, Ipv6PathMtuDiscovery};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -70,7 +71,7 @@ impl Pinger {
             return Some(limit);
         }
         // Each size twice, against loss. The small probe is last: when it is back, the others had their time.
-        let sizes = (limits::OVERLAY_MTU_MIN..limit).step_by(16).chain([limit]);
+        let sizes = (OVERLAY_MTU_MIN..limit).step_by(16).chain([limit]);
         let probes: Vec<_> = sizes.clone().chain(sizes).chain([SMALL]).map(|size| (to, size)).collect();
         let times = self.ping(&probes, timeout).await;
         times.last().copied().flatten()?;

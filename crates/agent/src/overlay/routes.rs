@@ -5,8 +5,8 @@
 //! instances may still send to a removed node.
 
 use super::wireguard::ip;
-use crate::process::command::ToolError;
-use holdfast_types::{limits, plan::NodeRole};
+use crate::{overlay::links::OVERLAY_MTU_MIN, process::command::ToolError};
+use holdfast_types::plan::NodeRole;
 use serde::Deserialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -74,7 +74,7 @@ impl Routes {
         }
         for (prefix, measured) in wanted {
             let old = present.get(prefix).copied().flatten();
-            let mtu = measured.or(old).unwrap_or(limits::OVERLAY_MTU_MIN);
+            let mtu = measured.or(old).unwrap_or(OVERLAY_MTU_MIN);
             if old != Some(mtu) {
                 let source = if prefix.contains(':') { format!(" src {source}") } else { String::new() };
                 let to = format!("dev {name} proto {PROTOCOL} metric {metric} mtu {mtu}{source}");

@@ -14,7 +14,7 @@ use crate::{
 };
 use holdfast_api::OverlayReport;
 use holdfast_types::{
-    NodeId, limits,
+    DurationMs, NodeId, limits,
     overlay::{Announcement, OverlayPlan, Peer},
 };
 use ipnet::IpNet;
@@ -27,6 +27,12 @@ use std::{
 };
 use tokio::time::Instant;
 
+/// The length of a round of probes, and the timeout of a probe.
+const OVERLAY_PROBE: DurationMs = DurationMs::from_secs(1);
+/// Peers that are probed in one round. More peers take turns.
+const OVERLAY_PROBED_PEERS: usize = 32;
+/// Internal names avoid a host after this many lost probes in a row.
+const OVERLAY_AVOID_AFTER: usize = 2;
 /// Links whose MTU is measured in one round.
 const MTU_LINKS: usize = 4;
 
@@ -196,9 +202,9 @@ impl Tunnel {
             tokio::time::sleep(limits::OVERLAY_CHECK.into()).await;
             return true;
         }
-        let round = Duration::from(limits::OVERLAY_PROBE);
+        let round = Duration::from(OVERLAY_PROBE);
         let end = Instant::now() + round;
-        let count = self.links.len().min(limits::OVERLAY_PROBED_PEERS);
+        let count = self.links.len().min(OVERLAY_PROBED_PEERS);
         let ids: Vec<NodeId> = self.links.keys().cycle().skip(self.turn).take(count).copied().collect();
         self.turn = (self.turn + count) % self.links.len();
         let probes: Vec<_> = ids.iter().map(|id| (plan.peers[id].address, SMALL)).collect();
@@ -238,8 +244,7 @@ impl Tunnel {
 
     /// The addresses of the peers that have stopped answering. A node outside the overlay never answers probes.
     pub(super) fn silent_hosts(&self, plan: &OverlayPlan) -> BTreeSet<Ipv6Addr> {
-        let silent =
-            self.links.iter().filter(|(_, link)| link.lost_in_a_row() >= limits::OVERLAY_AVOID_AFTER);
+        let silent = self.links.iter().filter(|(_, link)| link.lost_in_a_row() >= OVERLAY_AVOID_AFTER);
         let peers = silent.map(|(id, _)| &plan.peers[id]).filter(|peer| peer.announced.is_some());
         peers.map(|peer| peer.address).collect()
     }

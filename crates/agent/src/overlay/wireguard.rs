@@ -10,7 +10,7 @@ use crate::{
         detached,
     },
 };
-use holdfast_types::limits;
+use holdfast_types::DurationMs;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
@@ -21,6 +21,11 @@ use std::{
     time::Duration,
 };
 use tokio::{process::Child, time::Instant};
+
+/// The persistent keepalive of every peer. NAT gateways forget idle UDP flows after 30 s.
+const OVERLAY_KEEPALIVE: DurationMs = DurationMs::from_secs(15);
+/// How long `wireguard-go` may take to start.
+const OVERLAY_START: DurationMs = DurationMs::from_secs(10);
 
 fn find(tool: &'static str, package: &'static str) -> Result<PathBuf, ToolError> {
     preflight::find(tool, package).map_err(|error| ToolError::new("overlay", &error))
@@ -75,7 +80,7 @@ async fn start(name: &str, log: &Path, device: Option<File>) -> Result<Child, To
         .stderr(Stdio::null())
         .spawn()
         .map_err(|error| failed(&error))?;
-    let deadline = Instant::now() + limits::OVERLAY_START.into();
+    let deadline = Instant::now() + OVERLAY_START.into();
     while !(veth::exists(name) && wg(&["show", name, "listen-port"], "").await.is_ok()) {
         if !matches!(child.try_wait(), Ok(None)) || Instant::now() > deadline {
             let _ended_already = child.kill().await;
@@ -180,7 +185,7 @@ impl Device {
             let known = known.or_else(|| self.peers.values().find(|old| old.prefixes == peer.prefixes));
             let learnt = known.filter(|_| !is_reset).and_then(|known| known.endpoint);
             let prefixes = peer.prefixes.iter().map(String::as_str).collect::<Vec<_>>().join(",");
-            let keepalive = limits::OVERLAY_KEEPALIVE.as_ms() / 1000;
+            let keepalive = OVERLAY_KEEPALIVE.as_ms() / 1000;
             let _ = writeln!(text, "[Peer]\nPublicKey={key}\nAllowedIPs={prefixes}");
             if let Some(endpoint) = learnt.or(peer.endpoint) {
                 let _ = writeln!(text, "Endpoint={endpoint}");

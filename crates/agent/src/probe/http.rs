@@ -1,12 +1,17 @@
 //! HTTP probes: one GET request, with advice in the error message.
 
-use holdfast_types::{limits, manifest::StatusCodes};
+use holdfast_types::{DurationMs, manifest::StatusCodes};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::timeout,
 };
+
+/// How long an agent drains a probe response after evaluating it, so that the app sees no broken connection.
+pub(super) const PROBE_REST: DurationMs = DurationMs::from_secs(1);
+/// The head of an answer to a probe.
+pub(super) const PROBE_HEAD: usize = 8 << 10;
 
 /// The request and the expected status.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +53,7 @@ where
     if code.is_some_and(|code| request.expected.contains(code)) {
         // Reads the rest of the answer, because some apps log an error if they cannot send it.
         let rest = async move { while matches!(stream.read(&mut [0; 4096]).await, Ok(1..)) {} };
-        tokio::spawn(timeout(Duration::from(limits::PROBE_REST), rest));
+        tokio::spawn(timeout(Duration::from(PROBE_REST), rest));
         return Ok(());
     }
     let more = async { while matches!(read(&mut stream, &mut answer).await, Ok(true)) {} };
@@ -81,7 +86,7 @@ where
             std::future::poll_fn(|context| std::pin::Pin::new(&mut body).poll_frame(context)).await
         {}
     };
-    tokio::spawn(timeout(Duration::from(limits::PROBE_REST), rest));
+    tokio::spawn(timeout(Duration::from(PROBE_REST), rest));
     match head.status.as_u16() {
         code if request.expected.contains(code) => Ok(()),
         code if head.headers.contains_key("grpc-status") => Err(format!("GET {path}: status {code}; {GRPC}")),
@@ -99,7 +104,7 @@ async fn read(stream: &mut (impl AsyncRead + Unpin), answer: &mut Vec<u8>) -> st
     let mut chunk = [0; 1024];
     let count = stream.read(&mut chunk).await?;
     answer.extend_from_slice(&chunk[..count]);
-    Ok(count > 0 && answer.len() < limits::PROBE_HEAD)
+    Ok(count > 0 && answer.len() < PROBE_HEAD)
 }
 
 impl Request<'_> {

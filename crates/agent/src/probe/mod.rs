@@ -25,13 +25,21 @@ pub(crate) use ports::Own;
 pub(crate) use prober::Prober;
 
 use crate::runtime::exit_reason::Exit;
+use crate::{dns::PROBE_FIRST, network::relay::PROBE_LISTENS};
 use holdfast_types::{
-    limits,
+    DurationMs,
     manifest::{Health, HealthKind},
     plan::{Change, Reason},
 };
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// The interval of `exec` probes of an instance that has not answered yet: each costs some 30 ms of processor time.
+const PROBE_EXEC_FIRST: DurationMs = DurationMs::from_ms(500);
+/// After this long an agent reports why an instance is not ready yet; then after twice as long, and so on.
+const PROBE_LATE: DurationMs = DurationMs::from_secs(2);
+/// Probes that fail in a row before an instance counts as not ready.
+const PROBE_FAILURES: u32 = 3;
 
 /// What follows from the result of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,13 +86,13 @@ impl HealthTracker {
         let state = match was_ready {
             true => State::Ready { failures: 0 },
             false => {
-                let report_after = limits::PROBE_LATE.into();
+                let report_after = PROBE_LATE.into();
                 State::Waiting { since: now, report_after, reported: String::new() }
             }
         };
         let is_exec = health.is_some_and(|health| health.kind == HealthKind::Exec);
-        let first = if is_exec { limits::PROBE_EXEC_FIRST } else { limits::PROBE_FIRST };
-        let interval = health.map_or(limits::PROBE_LISTENS, |health| health.interval);
+        let first = if is_exec { PROBE_EXEC_FIRST } else { PROBE_FIRST };
+        let interval = health.map_or(PROBE_LISTENS, |health| health.interval);
         let grace = health.map(|health| health.grace.into());
         Self { state, first: first.into(), interval: interval.into(), grace }
     }
@@ -116,7 +124,7 @@ impl HealthTracker {
             }
             (State::Ready { failures }, Err(detail)) => {
                 *failures += 1;
-                if *failures < limits::PROBE_FAILURES {
+                if *failures < PROBE_FAILURES {
                     return Verdict::Same;
                 }
                 self.state = State::Unready { since: now };

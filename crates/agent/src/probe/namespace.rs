@@ -3,7 +3,6 @@
 //! A socket stays in the namespace in which it was created. So one thread enters the namespaces and creates the sockets, and
 //! the connections are used on the event loop like any others.
 
-use holdfast_types::limits;
 use rustix::{
     net::{AddressFamily, SocketFlags, SocketType, socket_with},
     thread::{LinkNameSpaceType, move_into_link_name_space},
@@ -19,6 +18,9 @@ use tokio::{
     net::{TcpSocket, TcpStream},
     sync::{mpsc, oneshot},
 };
+
+/// Queued requests for sockets in the network namespaces of instances.
+const PROBE_SOCKETS: usize = 256;
 
 /// The network namespace of a process. It exists as long as this value.
 #[derive(Clone, Debug)]
@@ -67,7 +69,7 @@ fn creator() -> io::Result<&'static mpsc::Sender<Request>> {
     if let Some(creator) = CREATOR.get() {
         return Ok(creator);
     }
-    let (sender, mut requests) = mpsc::channel::<Request>(limits::PROBE_SOCKETS);
+    let (sender, mut requests) = mpsc::channel::<Request>(PROBE_SOCKETS);
     let home = File::open("/proc/thread-self/ns/net")?;
     let work = move || {
         while let Some(request) = requests.blocking_recv() {

@@ -1,7 +1,7 @@
 //! Probes a running instance and reports changes of its health.
 
 use super::{
-    HealthTracker, Verdict, exec,
+    HealthTracker, PROBE_LATE, Verdict, exec,
     http::{self, Request},
     namespace::Namespace,
     ports::{Own, Ports},
@@ -10,12 +10,13 @@ use super::{
 };
 use crate::{
     instance::{status::InstanceStatus, supervisor::Shared},
+    network::relay::RELAY_CONNECT,
     network::relay::Target,
     process::command::detail,
     runtime::exit_reason::Exit,
 };
 use holdfast_types::{
-    InstanceId, limits,
+    DurationMs, InstanceId,
     manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, Scheme},
     plan::{Change, Defaults, InstanceSpec, RoutedPort},
     proxy_header,
@@ -28,6 +29,13 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep, sleep_until, timeout},
 };
+
+/// The interval for rechecking a port that did not speak its route's protocol.
+const ROUTE_CHECK: DurationMs = DurationMs::from_secs(60);
+/// That time doubles, up to this.
+const ROUTE_CHECK_MOST: DurationMs = DurationMs::from_secs(3600);
+/// The minimum interval for checking whether a new instance listens. It grows with the startup time.
+const PROBE_LOOK: DurationMs = DurationMs::from_ms(5);
 
 /// The prober of one run of an instance.
 pub(crate) struct Prober<'a> {
@@ -105,10 +113,10 @@ impl<'a> Prober<'a> {
                 .extend(http.map(|(host, version)| (host.as_str(), port, routed, Protocol::Http(*version))));
         }
         // The app may not have opened a port yet at the first check. Later ones get rare: the app may log each.
-        let pauses = std::iter::successors(Some(limits::ROUTE_CHECK.into()), |pause: &Duration| {
-            Some((*pause * 2).min(limits::ROUTE_CHECK_MOST.into()))
+        let pauses = std::iter::successors(Some(ROUTE_CHECK.into()), |pause: &Duration| {
+            Some((*pause * 2).min(ROUTE_CHECK_MOST.into()))
         });
-        for (round, pause) in std::iter::once(limits::PROBE_LATE.into()).chain(pauses).enumerate() {
+        for (round, pause) in std::iter::once(PROBE_LATE.into()).chain(pauses).enumerate() {
             let mut notes = Vec::new();
             for route @ (host, port, routed, needed) in std::mem::take(&mut unproven) {
                 let tried = needed.candidates(port);
@@ -132,8 +140,7 @@ impl<'a> Prober<'a> {
     /// The first of these protocols that a port speaks.
     async fn protocol_of(&self, port: u16, routed: &RoutedPort, tried: &[Protocol]) -> Option<Protocol> {
         for one in tried {
-            if timeout(limits::RELAY_CONNECT.into(), self.speaks(port, routed, *one)).await == Ok(Some(true))
-            {
+            if timeout(RELAY_CONNECT.into(), self.speaks(port, routed, *one)).await == Ok(Some(true)) {
                 return Some(if *one == Protocol::PostgresTls { Protocol::Tls } else { *one });
             }
         }
@@ -206,7 +213,7 @@ impl<'a> Prober<'a> {
             if is_open() {
                 return sleep_until(until).await;
             }
-            let pause = (self.started.elapsed() / 100).max(limits::PROBE_LOOK.into());
+            let pause = (self.started.elapsed() / 100).max(PROBE_LOOK.into());
             sleep_until(until.min(Instant::now() + pause)).await;
             if is_open() {
                 return;

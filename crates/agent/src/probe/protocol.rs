@@ -1,6 +1,7 @@
 //! Finds out whether a port speaks what a route needs. Any answer in that protocol is enough.
 
-use holdfast_types::{limits, manifest::HttpVersion};
+use crate::{probe::http::PROBE_HEAD, probe::http::PROBE_REST};
+use holdfast_types::manifest::HttpVersion;
 use std::fmt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
@@ -63,8 +64,8 @@ pub(crate) async fn speaks_http(
         HttpVersion::Http2 => first[3..] == [4, 0, 0, 0, 0, 0] && stream.write_all(GOODBYE).await.is_ok(),
     };
     // Some apps log an error if they cannot send the rest.
-    let (mut rest, mut stream) = (Vec::new(), stream.take(limits::PROBE_HEAD as u64));
-    let _ = tokio::time::timeout(limits::PROBE_REST.into(), stream.read_to_end(&mut rest)).await;
+    let (mut rest, mut stream) = (Vec::new(), stream.take(PROBE_HEAD as u64));
+    let _ = tokio::time::timeout(PROBE_REST.into(), stream.read_to_end(&mut rest)).await;
     Ok(speaks && !(rest.starts_with(b"400") && super::http::names_tls(&String::from_utf8_lossy(&rest))))
 }
 

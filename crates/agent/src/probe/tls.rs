@@ -1,6 +1,6 @@
 //! TLS connections to an app, to check whether it answers. Certificates are not verified: that is up to its clients.
 
-use holdfast_types::{HostPattern, limits};
+use holdfast_types::HostPattern;
 use rustls::{
     ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -13,6 +13,9 @@ use std::{
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use x509_parser::extensions::GeneralName;
+
+/// Names that an agent reads from the certificate of an app.
+const APP_CERTIFICATE_NAMES: usize = 100;
 
 /// A handshake has failed.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,7 +57,7 @@ pub(crate) fn certified_names(stream: &TlsStream<TcpStream>) -> Vec<HostPattern>
             GeneralName::DNSName(name) => name.to_ascii_lowercase().parse().ok(),
             _ => None,
         });
-        Some(hosts.take(limits::APP_CERTIFICATE_NAMES).collect())
+        Some(hosts.take(APP_CERTIFICATE_NAMES).collect())
     };
     read().unwrap_or_default()
 }

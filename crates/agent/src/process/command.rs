@@ -1,8 +1,11 @@
 //! Runs short programs and keeps their error output.
 
-use holdfast_types::limits;
+use holdfast_types::{DurationMs, limits};
 use std::{ffi::OsStr, fmt::Display, path::Path, process::Output, process::Stdio, time::Duration};
 use tokio::{io::AsyncWriteExt, process::Command};
+
+/// One call of the container runtime or of a network tool by an agent.
+pub(crate) const AGENT_TOOL: DurationMs = DurationMs::from_secs(30);
 
 /// A program, or another step of preparing an instance, failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +46,7 @@ fn checked(tool: &str, output: std::io::Result<Output>) -> Result<String, ToolEr
 /// Runs a program with this input and returns its output.
 ///
 /// # Errors
-/// It could not be started, failed, or was killed after [`limits::AGENT_TOOL`].
+/// It could not be started, failed, or was killed after [`AGENT_TOOL`].
 pub(crate) async fn run<S: AsRef<OsStr>>(
     program: &Path,
     args: &[S],
@@ -60,9 +63,9 @@ pub(crate) async fn run<S: AsRef<OsStr>>(
         drop(stdin);
         child.wait_with_output().await
     };
-    match tokio::time::timeout(Duration::from(limits::AGENT_TOOL), work).await {
+    match tokio::time::timeout(Duration::from(AGENT_TOOL), work).await {
         Ok(output) => checked(&tool, output),
-        Err(_) => Err(ToolError::new(&tool, &format!("took longer than {}", limits::AGENT_TOOL))),
+        Err(_) => Err(ToolError::new(&tool, &format!("took longer than {}", AGENT_TOOL))),
     }
 }
 

@@ -4,8 +4,8 @@
 //! replaces it if it runs another release.
 
 use super::detached;
-use crate::runtime::monitor::Process;
-use holdfast_types::{StopSignal, limits};
+use crate::{agent::AGENT_RECONCILE, runtime::monitor::Process};
+use holdfast_types::StopSignal;
 use std::{
     fs::{File, Permissions},
     io,
@@ -121,7 +121,7 @@ pub(crate) async fn stop_requested() -> io::Result<bool> {
     loop {
         tokio::select! {
             _ = terminate.recv() => return Ok(false),
-            () = tokio::time::sleep(Duration::from(limits::AGENT_RECONCILE)) => {}
+            () = tokio::time::sleep(Duration::from(AGENT_RECONCILE)) => {}
         }
         if std::fs::read_to_string(PID).map_or(true, |pid| pid != own) {
             return Ok(true);

@@ -24,6 +24,7 @@ use crate::{
         ipam::{Endpoint, RangeError},
         veth,
     },
+    process::command::AGENT_TOOL,
     process::{
         command::{self, ToolError, detail},
         detached,
@@ -563,7 +564,7 @@ pub(super) async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let _ = tokio::time::timeout(limits::AGENT_TOOL.into(), kill).await;
+    let _ = tokio::time::timeout(AGENT_TOOL.into(), kill).await;
 }
 
 fn secrets_failed(error: &io::Error) -> StartError {

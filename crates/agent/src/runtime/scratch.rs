@@ -1,17 +1,21 @@
 //! Finds data in the scratch layer of an instance, which a restart deletes. Files in volumes are not in that layer.
 
-use holdfast_types::{ByteSize, limits, plan::LOST_AT_RESTART};
+use holdfast_types::{ByteSize, plan::LOST_AT_RESTART};
 use std::{
     collections::VecDeque,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
+/// Files scanned to measure an instance's writable layer.
+const SCRATCH_FILES: usize = 10_000;
+/// Less written data than this is not reported.
+const SCRATCH_DATA: ByteSize = ByteSize::from_bytes(16 << 10);
 /// Directories with temporary files.
 const TEMPORARY: [&str; 7] = ["tmp", "run", "dev", "var/tmp", "var/run", "var/cache", "var/log"];
 
 /// A message about data that a restart would delete, and where most of it is; `None` if there is little. Blocks on the disk,
-/// and checks at most [`limits::SCRATCH_FILES`] files.
+/// and checks at most [`SCRATCH_FILES`] files.
 pub(crate) fn lost_at_restart(scratch: &Path) -> Option<String> {
     let mut folders = VecDeque::from([PathBuf::new()]);
     let (mut count, mut sum, mut largest) = (0, 0, (0, PathBuf::new()));
@@ -32,11 +36,11 @@ pub(crate) fn lost_at_restart(scratch: &Path) -> Option<String> {
         if size > largest.0 {
             largest = (size, folder);
         }
-        if count > limits::SCRATCH_FILES {
+        if count > SCRATCH_FILES {
             break;
         }
     }
-    (sum >= limits::SCRATCH_DATA.bytes()).then(|| {
+    (sum >= SCRATCH_DATA.bytes()).then(|| {
         let size = ByteSize::from_bytes(sum.next_multiple_of(1 << if sum < 1 << 20 { 10 } else { 20 }));
         let folder = largest.1.display();
         format!("{LOST_AT_RESTART}: {size} of files, most of them in /{folder}; [[volumes]] in the manifest keeps data")

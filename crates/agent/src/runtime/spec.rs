@@ -16,6 +16,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The minimum default size of `/dev/shm`, as in Docker. PostgreSQL needs more for parallel queries, so the default is
+/// half of the memory cap if that is larger. Its contents count towards the cap.
+const SHM: ByteSize = ByteSize::from_mib(64);
+/// The default soft and hard limits of open files for a process of an instance, as for systemd services.
+const OPEN_FILES: (u64, u64) = (1024, 524_288);
 /// The path of the init program in an instance. `/dev` is a tmpfs, so the image is not changed.
 pub(crate) const INIT: &str = "/dev/init";
 
@@ -116,7 +121,7 @@ pub(crate) fn open_files(spec: &InstanceSpec, max: u64) -> Option<(u64, u64)> {
         let limit = declared.min(max);
         return Some((limit, limit));
     }
-    let (soft, hard) = limits::OPEN_FILES;
+    let (soft, hard) = OPEN_FILES;
     let hard = hard.min(spec.memory.bytes() / 128).min(max);
     (spec.defaults != Defaults::First).then_some((soft.min(hard), hard))
 }
@@ -205,7 +210,7 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
 /// The size of `/dev/shm`. Its content counts towards the memory limit.
 fn shm(spec: &InstanceSpec) -> ByteSize {
     let half = ByteSize::from_bytes(spec.memory.bytes() / 2);
-    let usual = if spec.defaults == Defaults::First { limits::SHM } else { limits::SHM.max(half) };
+    let usual = if spec.defaults == Defaults::First { SHM } else { SHM.max(half) };
     spec.shm.unwrap_or(usual)
 }
 

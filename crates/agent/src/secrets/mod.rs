@@ -12,13 +12,14 @@
 mod file;
 mod sealed_copies;
 
+use crate::volumes::AGENT_LOGIN;
 pub(crate) use file::{FILES, SecretsFile};
 use sealed_copies::SealedStore;
 
 use crate::{config::AgentPaths, control_link::ControlLink, runtime::container::StartError};
 use holdfast_rt::{Disk, DiskError, OsRandom};
 use holdfast_types::{
-    EnvId, InstanceId, NodeId, limits,
+    EnvId, InstanceId, NodeId,
     plan::{InstanceSpec, NodePlan, Reason},
     registry::{Credential, login_name},
     secret_file,
@@ -107,7 +108,7 @@ impl Secrets {
         let registry = login_name(&spec.image.reference)?;
         let (logins, id) = (Arc::clone(&self.logins), SecretsId::of_login(id, spec));
         let request = self.link.registry_login(spec.env_id, &registry);
-        let answer = tokio::time::timeout(limits::AGENT_LOGIN.into(), request).await;
+        let answer = tokio::time::timeout(AGENT_LOGIN.into(), request).await;
         let work = move || match answer {
             Ok(Ok(answer)) => {
                 let text = serde_json::to_string(&answer.login).expect("two texts");

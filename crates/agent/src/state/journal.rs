@@ -8,7 +8,7 @@
 //!   compared with its last report.
 //! - When another log takes over the node, which does not know the confirmed reports, the state of each instance is reported
 //!   again. So the journal stores the log to which it reports.
-//! - Each instance has at most [`limits::REPORTS_PER_INSTANCE`] reports. The oldest are dropped: each has a complete state.
+//! - Each instance has at most [`REPORTS_PER_INSTANCE`] reports. The oldest are dropped: each has a complete state.
 //! - Damage never prevents the agent from starting. Unreadable content is moved aside, and the journal starts with the
 //!   previous content or empty.
 //!
@@ -30,6 +30,9 @@ use std::{
 };
 use tokio::sync::Notify;
 
+/// Unsent reports that an agent keeps per instance. Beyond that the oldest are dropped, since each report has the full
+/// state.
+const REPORTS_PER_INSTANCE: usize = 32;
 /// The version of the stored form.
 const VERSION: u32 = 1;
 
@@ -318,7 +321,7 @@ impl Account {
         self.sequence += 1;
         self.last = Some(change.clone());
         self.pending.push_back(Transition { instance, sequence: self.sequence, at, change });
-        while self.pending.len() > limits::REPORTS_PER_INSTANCE {
+        while self.pending.len() > REPORTS_PER_INSTANCE {
             self.pending.pop_front();
         }
     }
@@ -385,7 +388,7 @@ mod tests {
         }
         journal.store().expect("stored");
         let kept = journal.unconfirmed();
-        assert_eq!(kept.len(), limits::REPORTS_PER_INSTANCE);
+        assert_eq!(kept.len(), REPORTS_PER_INSTANCE);
         assert_eq!(kept.last().map(|report| report.sequence), Some(1000));
         journal.retain(|_| false);
         assert_eq!(journal.unconfirmed().len(), kept.len(), "unconfirmed reports are not dropped");

@@ -22,7 +22,7 @@ use crate::runtime::{
 use futures_util::{FutureExt, future::select_all};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    DurationMs, InstanceId, limits,
+    DurationMs, InstanceId,
     plan::{InstanceSpec, Reason},
     volume::{Condition, Handover},
 };
@@ -31,6 +31,11 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{sync::watch, time::timeout};
+
+/// How often an agent measures its volumes and looks for errors of their file systems.
+pub(super) const VOLUME_LOOK: DurationMs = DurationMs::from_secs(1);
+/// How often an instance that is next looks whether the last processes of the previous one have ended.
+const VOLUME_WRITER_LOOK: DurationMs = DurationMs::from_ms(5);
 
 /// The volumes of an instance. Dropping it releases them.
 pub(crate) struct Attachment {
@@ -69,10 +74,10 @@ impl Attachment {
                 return;
             };
             let is_new = volume.record().report.condition == Condition::Creating;
-            if !is_new || began.elapsed() >= Duration::from(limits::VOLUME_LOOK) {
+            if !is_new || began.elapsed() >= Duration::from(VOLUME_LOOK) {
                 report(obstacle);
             }
-            changes.next(limits::VOLUME_LOOK).await;
+            changes.next(VOLUME_LOOK).await;
         }
     }
 
@@ -109,7 +114,7 @@ impl Attachment {
             }
             // Nothing announces the end of processes that no supervisor holds.
             let is_next = self.volumes().all(|volume| volume.is_offered_to(self.writer.id));
-            changes.next(if is_next { limits::VOLUME_WRITER_LOOK } else { limits::VOLUME_LOOK }).await;
+            changes.next(if is_next { VOLUME_WRITER_LOOK } else { VOLUME_LOOK }).await;
         }
     }
 

@@ -10,7 +10,7 @@ use holdfast_api::{
     NodeClient,
     copy::{self, CopyAsk, Direction, Frame},
 };
-use holdfast_types::{VolumeId, limits};
+use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use std::{
@@ -21,6 +21,9 @@ use std::{
     sync::Arc,
 };
 use tokio::sync::mpsc;
+
+/// Copies into or out of volumes that an agent runs at once.
+const VOLUME_COPIES: usize = 4;
 
 /// The volumes that are being copied.
 #[derive(Default)]
@@ -70,7 +73,7 @@ impl Volumes {
     fn begin_copy(&self, id: VolumeId) -> Result<Running, String> {
         let volume = self.get(id).ok_or("its node does not have the volume yet")?;
         let mut all = self.copies.0.lock();
-        if all.len() >= limits::VOLUME_COPIES {
+        if all.len() >= VOLUME_COPIES {
             return Err(format!("its node runs {} copies already; wait for one", all.len()));
         }
         match all.insert(id) {

@@ -1,8 +1,13 @@
 //! How fast a volume fills, from samples of its usage.
 
-use holdfast_types::{ByteSize, Timestamp, limits};
+use holdfast_types::{ByteSize, DurationMs, Timestamp};
 use serde::{Deserialize, Serialize};
 
+/// The time between two stored samples of a volume's usage.
+const VOLUME_SAMPLE_EVERY: DurationMs = DurationMs::from_secs(3600);
+/// The shortest and the longest time that the growth of a volume is averaged over.
+const VOLUME_GROWTH_SPAN: (DurationMs, DurationMs) =
+    (DurationMs::from_secs(6 * 3600), DurationMs::from_secs(7 * 24 * 3600));
 const DAY_MS: u128 = 24 * 3600 * 1000;
 
 /// The usage of a volume at earlier times, oldest first.
@@ -12,12 +17,12 @@ pub(crate) struct Samples(Vec<(Timestamp, ByteSize)>);
 impl Samples {
     /// Whether it is time for the next one. Also true after the clock was set back.
     pub(super) fn is_due(&self, now: Timestamp) -> bool {
-        self.0.last().is_none_or(|(at, _)| *at > now || now.since(*at) >= limits::VOLUME_SAMPLE_EVERY)
+        self.0.last().is_none_or(|(at, _)| *at > now || now.since(*at) >= VOLUME_SAMPLE_EVERY)
     }
 
     /// Adds one, and drops those that are too old.
     pub(super) fn add(&mut self, now: Timestamp, used: ByteSize) {
-        self.0.retain(|(at, _)| *at < now && now.since(*at) <= limits::VOLUME_GROWTH_SPAN.1);
+        self.0.retain(|(at, _)| *at < now && now.since(*at) <= VOLUME_GROWTH_SPAN.1);
         self.0.push((now, used));
     }
 
@@ -25,7 +30,7 @@ impl Samples {
     pub(super) fn per_day(&self, now: Timestamp, used: ByteSize) -> Option<ByteSize> {
         let (at, then) = self.0.get(1)?;
         let (span, grown) = (now.since(*at), used.bytes().saturating_sub(then.bytes()));
-        if span < limits::VOLUME_GROWTH_SPAN.0 {
+        if span < VOLUME_GROWTH_SPAN.0 {
             return None;
         }
         u64::try_from(u128::from(grown) * DAY_MS / u128::from(span.as_ms())).ok().map(ByteSize::from_bytes)

@@ -19,10 +19,10 @@ pub(crate) use attachment::Attachment;
 pub(crate) use record::{Record, RecordError, Writer};
 pub(crate) use volume::{Context, Volume};
 
-use crate::runtime::container::StartError;
+use crate::{agent::AGENT_RECONCILE, runtime::container::StartError, volumes::attachment::VOLUME_LOOK};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    ByteSize, InstanceId, VolumeId, limits,
+    ByteSize, DurationMs, InstanceId, VolumeId, limits,
     plan::{InstanceSpec, NodePlan, Reason},
     volume::{Condition, NodeVolumes, Usage, VolumePlan, VolumeReport},
 };
@@ -30,6 +30,9 @@ use parking_lot::Mutex;
 use record::RecordStore;
 use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 use tokio::{sync::Notify, task::JoinSet, time::timeout};
+
+/// How long a pull waits for the server to send the login before it uses the previous one.
+pub(crate) const AGENT_LOGIN: DurationMs = DurationMs::from_secs(5);
 
 /// All volumes of an agent.
 pub(crate) struct Volumes {
@@ -185,7 +188,7 @@ impl Volumes {
                     let volume = ended.expect("the worker of a volume does not panic");
                     blocking(move || own.forget(&volume)).await;
                 }
-                applied = timeout(limits::AGENT_RECONCILE.into(), self.applied.notified()) => {
+                applied = timeout(AGENT_RECONCILE.into(), self.applied.notified()) => {
                     if applied.is_err() && !self.unreadable.lock().is_empty() {
                         blocking(move || own.apply(None)).await;
                     }
@@ -207,7 +210,7 @@ impl Volumes {
     /// Measures the volumes regularly and looks for damage, apart from the workers, whose steps can take long.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(limits::VOLUME_LOOK.into()).await;
+            tokio::time::sleep(VOLUME_LOOK.into()).await;
             let own = Arc::clone(&self);
             blocking(move || own.measure()).await;
         }

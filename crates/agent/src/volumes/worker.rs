@@ -5,11 +5,9 @@ use super::{
     lifecycle::{Load, Next, StepError},
     volume::Volume,
 };
+use crate::volumes::attachment::VOLUME_LOOK;
 use holdfast_rt::Backoff;
-use holdfast_types::{
-    limits,
-    volume::{Condition, DesiredVolume, Origin},
-};
+use holdfast_types::volume::{Condition, DesiredVolume, Origin};
 use std::sync::Arc;
 use tokio::{
     task::JoinSet,
@@ -67,7 +65,7 @@ pub(super) async fn run(volume: Arc<Volume>) {
         if running.is_none() && is_planned && volume.obstacle().is_none() {
             running = Some(Jobs::start(&volume));
         }
-        let _ = timeout(limits::VOLUME_LOOK.into(), changes.changed()).await;
+        let _ = timeout(VOLUME_LOOK.into(), changes.changed()).await;
     }
 }
 

@@ -9,7 +9,7 @@ mod streams;
 
 use crate::{
     Code, ConfigNewsPage, Fingerprint, Problem, ServerAddress, SseError, WatchQuery, local_socket,
-    server_address::pinned,
+    overlay::LEASE_ANSWER, server_address::pinned,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -28,6 +28,8 @@ use std::{
 };
 use tokio::net::TcpStream;
 
+/// How long a node keeps an idle connection to its server; less than [`super::REQUEST_HEAD_WAIT`].
+const NODE_CONNECTION_IDLE: DurationMs = DurationMs::from_secs(20);
 /// Smaller clock differences are ignored: an answer has the time in whole seconds, and takes a while.
 const CLOCKS_DIFFER: DurationMs = DurationMs::from_secs(30);
 
@@ -209,10 +211,10 @@ impl Wire {
     /// Keeps the connections of [`Self::repeated`] calls open: one for a long poll, and one for the others.
     pub(crate) fn keeping(self) -> Result<Self, ClientError> {
         let kept = builder(self.pin, self.local.as_deref().map(|(_, socket)| socket)).and_then(|builder| {
-            let idle = Duration::from(limits::NODE_CONNECTION_IDLE);
+            let idle = Duration::from(NODE_CONNECTION_IDLE);
             let builder = builder.pool_max_idle_per_host(2).pool_idle_timeout(idle);
             // The kernel would go on sending a renewal that was given up, and it could extend a lease much later.
-            let builder = builder.tcp_user_timeout(Duration::from(limits::LEASE_ANSWER));
+            let builder = builder.tcp_user_timeout(Duration::from(LEASE_ANSWER));
             builder.build().map_err(|error| innermost(&error))
         });
         let kept = kept.map_err(|why| ClientError::NotSent { server: self.server.clone(), why })?;

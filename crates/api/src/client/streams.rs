@@ -1,9 +1,8 @@
 //! Event streams of a server.
 
-use crate::{ClientError, SseMessage, SseParser, client::Wire};
+use crate::{ClientError, SseMessage, SseParser, client::Wire, sse::STREAM_EVENT};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use holdfast_types::limits;
 use reqwest::Response;
 use serde::de::DeserializeOwned;
 
@@ -16,7 +15,7 @@ impl Wire {
     ) -> impl Stream<Item = Result<(Self, SseMessage), ClientError>> + Send + use<> {
         let state = Reading {
             bytes: Box::pin(self.bytes(response)),
-            parser: SseParser::with_bound(limits::STREAM_EVENT),
+            parser: SseParser::with_bound(STREAM_EVENT),
             ready: Default::default(),
             wire: Some(self.clone()),
         };

@@ -118,7 +118,10 @@ async fn what_is_in_the_store_is_not_sent_again() {
     // More than two parts.
     append(&mut wal, 70, 100_000);
     let first = world.backup().await;
-    assert!(first.sent.objects >= 3 && first.sent.bytes > 2 * limits::BACKUP_PART as u64, "{first:?}");
+    assert!(
+        first.sent.objects >= 3 && first.sent.bytes > 2 * holdfast_backup::BACKUP_PART as u64,
+        "{first:?}"
+    );
     assert_eq!(first.reused.objects, 0);
 
     let again = world.backup().await;

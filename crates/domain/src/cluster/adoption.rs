@@ -15,11 +15,15 @@ use crate::{
 use holdfast_types::{
     Epoch, EventId, Generation, InstanceId,
     history::{Adoption, Held},
-    limits,
 };
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
+
+/// Logs that one log can have adopted plans of; past that the first adopted are forgotten.
+pub const ADOPTED_LOGS: usize = 64;
+/// Instances that an adoption can name as not running.
+const ADOPT_ABSENT: usize = 16_384;
 
 /// An adopted log, and how far its plans were adopted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,7 +87,7 @@ impl PlanHistory {
             let upto = before.map_or(each.generation, |old| old.generation.max(each.generation));
             self.taken.push_back(Taken { generation: upto, ..each.clone() });
         }
-        while self.taken.len() > limits::ADOPTED_LOGS {
+        while self.taken.len() > ADOPTED_LOGS {
             self.taken.pop_front();
         }
         since
@@ -203,8 +207,8 @@ pub(super) fn adopt(
     confirmed: &Confirmed,
 ) -> Result<Decision, Rejection> {
     confirmed.check()?;
-    at_most("logs to adopt", taken.len(), limits::ADOPTED_LOGS)?;
-    at_most("instances that do not run", absent.len(), limits::ADOPT_ABSENT)?;
+    at_most("logs to adopt", taken.len(), ADOPTED_LOGS)?;
+    at_most("instances that do not run", absent.len(), ADOPT_ABSENT)?;
     let held = |each: &Taken| Held { cluster: each.cluster.clone(), ..Held::from(each.generation) };
     let is_log = |held: &Held| held.is_sound() && !held.cluster.is_empty();
     let own = Held { cluster: cluster.to_owned(), ..Held::default() };

@@ -13,6 +13,11 @@ use crate::{
 };
 use holdfast_types::{Name, NodeId, OrgId, TokenId, limits};
 
+/// An address of a member: for its peers, or the URL of its API.
+pub const ADDRESS_CHARS: usize = 300;
+/// The name of a guarded act, and that of its target, in characters.
+pub const ACT_CHARS: usize = 200;
+
 /// Decides a command about the cluster.
 pub(crate) fn decide(
     state: &State,
@@ -131,7 +136,7 @@ fn peer_address(peer: &str) -> Result<(), Rejection> {
 }
 
 fn is_plain(text: &str) -> bool {
-    text.len() <= limits::ADDRESS_CHARS && text.bytes().all(|byte| byte.is_ascii_graphic())
+    text.len() <= ADDRESS_CHARS && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 fn shown(text: &str) -> String {
@@ -165,10 +170,7 @@ pub(crate) fn confirm(act: &str, target: &str, confirmed: &Confirmed) -> Result<
     confirmed.check()?;
     for (text, what) in [(act, "the act"), (target, "the target of the act")] {
         let count = text.chars().count();
-        if count > limits::ACT_CHARS
-            || text.chars().any(char::is_control)
-            || (text.is_empty() && what == "the act")
-        {
+        if count > ACT_CHARS || text.chars().any(char::is_control) || (text.is_empty() && what == "the act") {
             let why = "must be one line of at most 200 characters";
             return Err(Rejection::Invalid { what: what.to_owned(), why });
         }

@@ -31,3 +31,8 @@ pub use refusal::{ConfigRefusal, Mismatch};
 pub(crate) use rules::Rules;
 pub use schema::{NotASchema, Schema, Violation};
 pub use value::{Blob, Unfit, Value, canonical, control_character};
+
+/// The longest schema of a namespace.
+pub const CONFIG_SCHEMA: usize = 256 << 10;
+/// What sealing adds to a value: a nonce and a tag.
+pub const SECRET_SEAL: usize = 12 + 16;

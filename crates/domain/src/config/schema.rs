@@ -8,8 +8,9 @@
 //! (with references followed) and the positions of its patterns are counted, since each position may be tried for each
 //! character. Schemas are used in decisions only, never when an event is applied.
 
-use super::value::Value;
-use holdfast_types::{ConfigKey, ValueKind, limits};
+use super::{CONFIG_SCHEMA, value::Value};
+use crate::config::decide::CONFIG_SCHEMA_WORK;
+use holdfast_types::{ConfigKey, ValueKind};
 use jsonschema::{PatternOptions, ValidationError, Validator, draft202012};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -18,6 +19,12 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+/// Steps that a schema may take to validate one value, with references followed.
+const CONFIG_SCHEMA_STEPS: usize = 20_000;
+/// The same for a value whose violations are reported with their paths, which takes memory for each step.
+const CONFIG_SCHEMA_EXPLAIN_STEPS: u64 = 200_000;
+/// Approximate bytes of all compiled patterns of a schema.
+const CONFIG_SCHEMA_PATTERNS: usize = 32 << 20;
 const DRAFT: &str = "https://json-schema.org/draft/2020-12/schema";
 /// Keywords about several keys at once, which cannot work when keys are validated separately.
 const OF_MANY: [&str; 4] = ["minProperties", "maxProperties", "dependentRequired", "dependentSchemas"];
@@ -163,14 +170,14 @@ impl Schema {
         let mut object = serde_json::Map::new();
         object.insert(key.as_str().to_owned(), value.json()?);
         let object = serde_json::Value::Object(object);
-        if self.work(key, value) > limits::CONFIG_SCHEMA_WORK {
+        if self.work(key, value) > CONFIG_SCHEMA_WORK {
             return violation("it would take too long to hold the schema against it".to_owned());
         }
         if ready.validator.is_valid(&object) {
             return None;
         }
         // An error holds those of every tried branch for every part, which for a large value would fill the memory.
-        let is_short = ready.steps(key, value) <= limits::CONFIG_SCHEMA_EXPLAIN_STEPS;
+        let is_short = ready.steps(key, value) <= CONFIG_SCHEMA_EXPLAIN_STEPS;
         let error = is_short.then(|| ready.validator.validate(&object).err()).flatten();
         let Some(error) = error else {
             return violation("it is not as it has to be, and too large to say where".to_owned());
@@ -222,7 +229,7 @@ impl Ready {
 
     fn read(text: &str) -> Result<Self, NotASchema> {
         let refused = |place: String, why: &str| NotASchema { place, why: why.to_owned() };
-        if text.len() > limits::CONFIG_SCHEMA {
+        if text.len() > CONFIG_SCHEMA {
             return Err(refused("its end".into(), "it is longer than 256 KiB"));
         }
         let mut schema = whole(text).map_err(|error| NotASchema {
@@ -241,7 +248,7 @@ impl Ready {
         draft202012::meta::validate(&schema).map_err(|error| at(&error))?;
         let mut walk = Walk { root: &schema, within: Vec::new(), known: BTreeMap::new(), patterns: 0 };
         let cost = walk.cost("#", &schema)?;
-        if cost.steps > limits::CONFIG_SCHEMA_STEPS {
+        if cost.steps > CONFIG_SCHEMA_STEPS {
             return Err(refused("#".into(), "it takes too many steps with all its references followed"));
         }
         let own = walk.each_of("properties");
@@ -249,7 +256,7 @@ impl Ready {
         let defined = walk.each_of("$defs");
         let apart = own.values().chain(defined.values()).fold(Cost::default(), |sum, cost| sum.and(*cost));
         let common = cost.without(apart);
-        let size = limits::CONFIG_SCHEMA_PATTERNS / walk.patterns.max(4);
+        let size = CONFIG_SCHEMA_PATTERNS / walk.patterns.max(4);
         let patterns = PatternOptions::regex().size_limit(size).dfa_size_limit(size);
         let options = draft202012::options().with_pattern_options(patterns);
         // What is no pattern at all was found before.

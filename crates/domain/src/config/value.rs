@@ -1,5 +1,6 @@
 //! Values: their kinds, and the one form in which each is kept.
 
+use super::SECRET_SEAL;
 use crate::{bytes, secrets::Sealed};
 use holdfast_types::{Name, ValueKind, hex, limits};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -132,7 +133,7 @@ impl Value {
     /// What of it is not.
     pub(crate) fn check(&self) -> Result<(), Unfit> {
         if self.kind == ValueKind::Secret {
-            let most = limits::SECRET_VALUE + limits::SECRET_SEAL;
+            let most = limits::SECRET_VALUE + SECRET_SEAL;
             let is_sealed = self.as_sealed().is_some_and(|sealed| sealed.as_bytes().len() <= most);
             is_sealed.then_some(()).ok_or_else(|| Unfit::new("a sealed secret", "it can be read"))?;
         } else if canonical(self.kind, self.bytes.as_bytes())? != self.bytes.as_bytes() {

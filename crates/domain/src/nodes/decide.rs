@@ -17,6 +17,11 @@ use holdfast_types::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
+/// Instances that move off a draining node at a time, unless the node has another setting.
+pub(super) const DRAIN_PARALLEL: u32 = 4;
+/// The highest such setting.
+const DRAIN_PARALLEL_MAX: u32 = 1000;
+
 /// Decides a command about nodes.
 pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) -> Result<Decision, Rejection> {
     match command {
@@ -25,7 +30,7 @@ pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) ->
             let mut decision =
                 enrol(state, *join, (name, roles, *capacity), addressing, *credential, context)?;
             if let Some(node) = decision.done.node.filter(|_| !labels.is_empty()) {
-                decision.events.push(configured(state, node, labels.clone(), limits::DRAIN_PARALLEL)?);
+                decision.events.push(configured(state, node, labels.clone(), DRAIN_PARALLEL)?);
             }
             Ok(decision)
         }
@@ -80,7 +85,7 @@ fn find(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejection> {
 /// The event that gives a node these labels and this drain limit.
 fn configured(state: &State, node: NodeId, labels: Labels, drain_parallel: u32) -> Result<Event, Rejection> {
     at_most("labels of a node", labels.len(), limits::NODE_LABELS)?;
-    at_most("instances that move at a time", drain_parallel, limits::DRAIN_PARALLEL_MAX)?;
+    at_most("instances that move at a time", drain_parallel, DRAIN_PARALLEL_MAX)?;
     if drain_parallel == 0 {
         return Err(Rejection::Invalid { what: "the drain limit".to_owned(), why: "must be at least 1" });
     }

@@ -4,10 +4,11 @@
 use super::NodeHealth;
 use crate::{
     event::{Envelope, Event},
+    nodes::decide::DRAIN_PARALLEL,
     state::{InstanceState, State},
 };
 use holdfast_types::{
-    ByteSize, EventId, Generation, InstanceId, Labels, MilliCpu, Name, NodeId, TokenId, limits,
+    ByteSize, EventId, Generation, InstanceId, Labels, MilliCpu, Name, NodeId, TokenId,
     plan::{Capacity, NodeRole},
 };
 use serde::{Deserialize, Serialize};
@@ -103,7 +104,7 @@ impl State {
                 roles,
                 capacity,
                 labels: Labels::new(),
-                drain_parallel: limits::DRAIN_PARALLEL,
+                drain_parallel: DRAIN_PARALLEL,
                 used: ByteSize::default(),
                 cpu_used: MilliCpu::default(),
                 prefix,

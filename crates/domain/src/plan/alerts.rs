@@ -1,5 +1,6 @@
 //! Raises an alert when its condition begins, and clears it when that ends. Channels get each raised alert once.
 
+use super::{ALERT_NAMED, PLAN_STEPS};
 use super::{Observed, Step, liveness};
 use crate::{
     command::Command,
@@ -9,15 +10,17 @@ use crate::{
     volumes,
 };
 use holdfast_types::{
-    Timestamp, limits,
+    DurationMs, Timestamp, limits,
     plan::{NodeRole, Reason},
 };
+
+/// How long the alert about a restarted reconciler stays raised.
+const RESTART_ALERT: DurationMs = DurationMs::from_secs(600);
 
 /// The alerts to raise and to clear.
 pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let restarted = state.scheduler.alerts.get(&Alert::Restarted);
-    let restarted =
-        restarted.filter(|raised| raised.at <= now && now.since(raised.at) < limits::RESTART_ALERT);
+    let restarted = restarted.filter(|raised| raised.at <= now && now.since(raised.at) < RESTART_ALERT);
     let mut steps = vec![
         alert(state, Alert::Suspicion, liveness::suspicion(state, observed, now)),
         alert(state, Alert::MoveLimit, liveness::move_limit(state, now)),
@@ -31,7 +34,7 @@ pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
         }
     }
     let of_volumes = volumes::alerts::steps(state, observed, now);
-    steps.into_iter().flatten().chain(of_volumes).take(limits::PLAN_STEPS).collect()
+    steps.into_iter().flatten().chain(of_volumes).take(PLAN_STEPS).collect()
 }
 
 /// Raises an alert if there are findings, and clears it if there are none. `None` if nothing changes.
@@ -70,7 +73,7 @@ fn full_disks(state: &State, observed: &Observed) -> Vec<String> {
 
 /// The first few texts as one; none if there are none.
 pub(crate) fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> {
-    let mut named: Vec<String> = texts.by_ref().take(limits::ALERT_NAMED).collect();
+    let mut named: Vec<String> = texts.by_ref().take(ALERT_NAMED).collect();
     let more = texts.count();
     named.extend((more > 0).then(|| format!("and {more} more")));
     (!named.is_empty()).then(|| named.join("; "))

@@ -1,7 +1,7 @@
 //! The planner of configuration rollouts: advances them when they are due and clients are healthy, and pauses them
 //! otherwise.
 
-use super::Step;
+use super::{PLAN_STEPS, Step};
 use crate::{
     command::Command,
     config::{ConfigCommand, RolloutStep},
@@ -9,8 +9,16 @@ use crate::{
     node_plans::{names_config, reads_config},
     state::{NodeState, Rollout, State},
 };
-use holdfast_types::{ClientId, EventId, NamespaceId, NodeId, Timestamp, limits};
+use holdfast_types::{ClientId, DurationMs, EventId, NamespaceId, NodeId, Timestamp, limits};
 use std::collections::BTreeMap;
+
+/// The next heartbeat of a running client is due within this time: `CONFIG_CLIENT_SAYS` plus transit time.
+const CONFIG_CLIENT_DUE: DurationMs = DurationMs::from_secs(35);
+/// A client that promised more heartbeats is unhealthy after this much silence; one heartbeat may be lost in a leader
+/// change. Shorter than `CONFIG_CLIENT_FORGOTTEN`, so that it is noticed.
+const CONFIG_CLIENT_MISSED: DurationMs = DurationMs::from_secs(90);
+/// The percentage of unhealthy clients with a new release that a rollout tolerates before it pauses.
+const CONFIG_UNWELL: usize = 10;
 
 /// The newest heartbeat of one client for one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +55,7 @@ impl ClientReport {
                 && place.is_some_and(|place| names_config(state, node, place.org, &place.path))
         };
         self.stays
-            && now.since(self.at) >= limits::CONFIG_CLIENT_MISSED
+            && now.since(self.at) >= CONFIG_CLIENT_MISSED
             && match self.by {
                 Actor::Node(node) => reads(node),
                 Actor::System | Actor::Token(_) | Actor::Person(_) => true,
@@ -76,7 +84,7 @@ struct Health {
 impl Health {
     /// Whether too many clients with the release are unhealthy.
     fn is_bad(&self) -> bool {
-        self.unwell * 100 > self.all * limits::CONFIG_UNWELL
+        self.unwell * 100 > self.all * CONFIG_UNWELL
     }
 
     fn describe(&self) -> String {
@@ -108,8 +116,8 @@ fn health(
         let is_missing = report.is_missing(state, below, now);
         let (has_it, known) = if is_missing {
             // It may have died before it could report the release. A client that was already silent did not die of it.
-            let was_there = report.at.plus(limits::CONFIG_CLIENT_DUE) >= reached;
-            (was_there, report.at.plus(limits::CONFIG_CLIENT_MISSED))
+            let was_there = report.at.plus(CONFIG_CLIENT_DUE) >= reached;
+            (was_there, report.at.plus(CONFIG_CLIENT_MISSED))
         } else {
             (report.event >= rollout.begun, report.at)
         };
@@ -167,9 +175,5 @@ pub fn staging(state: &State, clients: &ClientReports, now: Timestamp) -> Vec<St
         let command = command(RolloutStep::Promote { stage: rollout.stage });
         (is_time && is_well()).then_some(Step { command, cause, why })
     };
-    goes_out
-        .filter(|(_, rollout)| rollout.paused.is_none())
-        .filter_map(step)
-        .take(limits::PLAN_STEPS)
-        .collect()
+    goes_out.filter(|(_, rollout)| rollout.paused.is_none()).filter_map(step).take(PLAN_STEPS).collect()
 }

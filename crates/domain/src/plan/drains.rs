@@ -14,8 +14,13 @@ use crate::{
     nodes::NodeHealth,
     state::{InstanceState, NodeState, State},
 };
-use holdfast_types::{EnvId, Name, NodeId, Timestamp, limits, manifest::Strategy};
+use holdfast_types::{DurationMs, EnvId, Name, NodeId, Timestamp, manifest::Strategy};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// A drain is stuck when a replacement is not available this long after it was placed.
+const DRAIN_STUCK: DurationMs = DurationMs::from_secs(300);
+/// Reasons listed for one stuck drain.
+const DRAIN_REASONS: usize = 8;
 
 /// The progress of a drain.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,17 +47,17 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
         stuck.extend(survey.groups.iter().filter_map(|(name, group)| {
             Some(format!("{} {name}: {}", state.env_label(env), obstacle(&survey, name, group, id)?))
         }));
-        if stuck.len() >= limits::DRAIN_REASONS {
+        if stuck.len() >= DRAIN_REASONS {
             break;
         }
     }
-    stuck.truncate(limits::DRAIN_REASONS);
+    stuck.truncate(DRAIN_REASONS);
     Some(Drain { left, stuck })
 }
 
 /// Why the instances of a process do not leave a node.
 fn obstacle(survey: &Survey<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
-    let is_late = |since: Timestamp| survey.now >= since.plus(limits::DRAIN_STUCK);
+    let is_late = |since: Timestamp| survey.now >= since.plus(DRAIN_STUCK);
     let is_here = |replica: &&Replica<'_>| replica.instance.node == node;
     let mut leaving = group.draining.iter().filter(is_here);
     if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(survey.open_wait(it.instance)))) {

@@ -1,5 +1,6 @@
 //! Explains the waits of processes with volumes, and what is wrong with a volume, each with the way on.
 
+use super::{ALERT_NAMED, PLAN_STEPS};
 use super::{
     Difference, Severity,
     placement::Fleet,
@@ -11,7 +12,7 @@ use crate::{
     state::{Deploy, State},
     volumes::{Rooms, Volume},
 };
-use holdfast_types::{ByteSize, DurationMs, Name, NodeId, VolumeId, limits, volume::Condition};
+use holdfast_types::{ByteSize, DurationMs, Name, NodeId, VolumeId, volume::Condition};
 
 /// How far a node's clock may be behind for its snapshot to count as one of a deploy.
 const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
@@ -23,7 +24,7 @@ pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) 
     }
     let mut fleet = Fleet::new(survey.state, survey.observed, survey.now);
     let (mut sites, mut chosen) = (Sites::new(survey.observed), Vec::new());
-    for replica in survey.vacancies(group).into_iter().take(limits::PLAN_STEPS) {
+    for replica in survey.vacancies(group).into_iter().take(PLAN_STEPS) {
         match sites.take(survey, &mut fleet, survey.seat(name, replica)?, &chosen) {
             Ok(node) => chosen.push((replica, node)),
             Err(why) => return Some(format!("replica {replica}: {why}")),
@@ -63,7 +64,7 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
         let snapshot = taken.rev().find(|it| it.before_release == Some(number))?;
         Some(format!("holdfast volumes restore {} --snapshot {}", volume.short_name(), snapshot.number))
     });
-    let commands: Vec<String> = commands.take(limits::ALERT_NAMED).collect();
+    let commands: Vec<String> = commands.take(ALERT_NAMED).collect();
     (!commands.is_empty())
         .then(|| format!("to undo what release {number} wrote: {}", commands.join(", and ")))
 }

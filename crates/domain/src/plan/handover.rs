@@ -2,6 +2,7 @@
 //! hand-overs ([`crate::instances::handover`]), one replica at a time, whatever `strategy` and `unique` say.
 
 use super::{
+    PLAN_STEPS,
     placement::Fleet,
     rollout::{Pass, short},
     sites::Sites,
@@ -13,7 +14,7 @@ use crate::{
     instances::handover::{Seat, obstacle},
     volumes::{Rooms, Volume, VolumeCommand},
 };
-use holdfast_types::{ByteSize, DeployId, Name, VolumeId, limits, manifest::Strategy, volume::Condition};
+use holdfast_types::{ByteSize, DeployId, Name, VolumeId, manifest::Strategy, volume::Condition};
 use std::collections::BTreeSet;
 
 impl<'a> Survey<'a> {
@@ -144,8 +145,7 @@ impl Pass<'_, '_> {
         }
         let mut chosen = Vec::new();
         for replica in survey.vacancies(group) {
-            let Some(seat) = survey.seat(name, replica).filter(|_| self.steps.len() < limits::PLAN_STEPS)
-            else {
+            let Some(seat) = survey.seat(name, replica).filter(|_| self.steps.len() < PLAN_STEPS) else {
                 return;
             };
             let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));

@@ -5,7 +5,8 @@
 //! that this observer is cut off.
 
 use super::{Observed, Step, fresh};
-use crate::{Alert, NodeCommand, RequestCommand};
+use super::{PLAN_STEPS, VERDICTS};
+use crate::{Alert, NodeCommand, RequestCommand, observed::LEASE_FAILOVER};
 use crate::{
     command::Command,
     nodes::NodeHealth,
@@ -21,7 +22,7 @@ fn expiry(observed: &Observed, id: NodeId, now: Timestamp) -> Timestamp {
     let heard = [observed.agent(id), observed.edge(id)].into_iter().flatten().max_by_key(|role| role.last);
     match heard {
         None if id.time() <= now => {
-            observed.expiry(None).max(id.time().plus(observed.lease().max(limits::LEASE_FAILOVER)))
+            observed.expiry(None).max(id.time().plus(observed.lease().max(LEASE_FAILOVER)))
         }
         _ => observed.expiry(heard),
     }
@@ -111,7 +112,7 @@ pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step>
             why: format!("the lease of node {} {why}", node.name),
         })
     };
-    state.nodes.iter().filter_map(step).take(limits::PLAN_STEPS).collect()
+    state.nodes.iter().filter_map(step).take(PLAN_STEPS).collect()
 }
 
 /// When the next node goes offline unless it renews its lease.
@@ -126,8 +127,8 @@ pub fn garbage(state: &State, now: Timestamp) -> Vec<Step> {
     // An empty memory has nothing to forget; old ids are refused by the clock meanwhile.
     let is_due = !requests.is_empty() && old >= requests.horizon().plus(HORIZON_STEP);
     // A tenth more than needed, so that the next time is a while away.
-    let is_full = requests.len() > limits::VERDICTS;
-    let left = is_full.then(|| requests.horizon_for(limits::VERDICTS / 10 * 9)).flatten();
+    let is_full = requests.len() > VERDICTS;
+    let left = is_full.then(|| requests.horizon_for(VERDICTS / 10 * 9)).flatten();
     let left = left.map(|to| to.min(now.minus(limits::VERDICT_KEPT)));
     let to = Some(old).filter(|_| is_due).max(left);
     let Some(to) = to.filter(|to| *to > requests.horizon()) else { return Vec::new() };

@@ -16,7 +16,7 @@
 //! - an instance on an offline node is given up only when enough others are available. A `unique` one is replaced only
 //!   when it is known to have stopped.
 //! - an instance with volumes runs only on their node, and is replaced only by a hand-over, which stops it first.
-//! - bounded: one pass returns at most [`limits::PLAN_STEPS`] steps.
+//! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
 mod config_rollouts;
@@ -50,6 +50,16 @@ pub use sites::check_volumes;
 
 use crate::{command::Command, observed::fresh};
 use holdfast_types::{DurationMs, EventId, limits};
+
+/// Verdicts remembered, about 100 MB. Beyond that the oldest are evicted early, and request ids of their age are
+/// refused. If there are twice as many regardless, a principal with more than its share must wait.
+pub const VERDICTS: usize = 500_000;
+/// The maximum steps that one planner pass returns.
+pub const PLAN_STEPS: usize = 64;
+/// Interval between attempts to move an instance that breaks a placement rule and has no other place.
+pub const PLACEMENT_RETRY: DurationMs = DurationMs::from_secs(2);
+/// Nodes that the text of one alert names; the rest is counted.
+pub(crate) const ALERT_NAMED: usize = 5;
 
 /// A planner's command, the event that caused it, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

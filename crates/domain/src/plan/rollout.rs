@@ -19,6 +19,7 @@ use super::{
     spread::{crowding, turn},
     survey::{Available, Group, Mode, Replica, Survey},
 };
+use super::{PLACEMENT_RETRY, PLAN_STEPS};
 use crate::{DeployCommand, InstanceCommand};
 use crate::{
     command::Command,
@@ -31,7 +32,7 @@ use holdfast_types::{
 };
 use std::sync::Arc;
 
-/// What is missing in one environment. Bounded by [`limits::PLAN_STEPS`].
+/// What is missing in one environment. Bounded by [`PLAN_STEPS`].
 pub fn rollout(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
     Round::default().rollout(state, env, observed, now)
 }
@@ -106,7 +107,7 @@ pub(super) struct Pass<'s, 'a> {
 
 impl Pass<'_, '_> {
     fn bounded(mut self) -> Vec<Step> {
-        self.steps.truncate(limits::PLAN_STEPS);
+        self.steps.truncate(PLAN_STEPS);
         self.steps
     }
 
@@ -320,7 +321,7 @@ impl Pass<'_, '_> {
             return;
         }
         // Steps beyond the bound are dropped, and must not take memory from other environments.
-        count = count.min(limits::PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
+        count = count.min(PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
         let Some(ask) = ask(survey, name, count) else { return };
         let fleet =
             self.round.fleet.get_or_insert_with(|| Fleet::new(survey.state, survey.observed, survey.now));
@@ -473,7 +474,7 @@ fn wake(survey: &Survey<'_>) -> Option<Timestamp> {
         || !survey.undersized().is_empty()
     {
         // Room that another environment frees or a lease tells, or an edge's acknowledgement, is no event of this one.
-        times.push(now.plus(limits::PLACEMENT_RETRY));
+        times.push(now.plus(PLACEMENT_RETRY));
     }
     let draining = survey.groups.values().flat_map(|group| &group.draining);
     times.extend(draining.flat_map(|replica| {

@@ -4,7 +4,7 @@
 //! instance and room for all of them.
 
 use super::{
-    Observed, fresh,
+    ALERT_NAMED, Observed, fresh,
     placement::{Ask, Fleet, Unplaced},
     survey::Survey,
 };
@@ -197,7 +197,7 @@ impl Sites {
                 _ => return Ok(()),
             }
         }
-        refusals.truncate(limits::ALERT_NAMED);
+        refusals.truncate(ALERT_NAMED);
         match refusals.is_empty() {
             true => Ok(()),
             false => Err(VolumeRefusal::NoNode { wanted: missing, why: refusals.join(". ") }.into()),

@@ -14,7 +14,7 @@ use crate::{
     state::{Deploy, DeployState, Environment, Instance, InstanceState, NodeState, Release, State},
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp, limits,
+    DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,
     manifest::{Process, RouteMode, Strategy},
     plan::RouteMatch,
 };
@@ -22,6 +22,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// How long open connections may delay the stop signal of a draining instance, or its stop grace if that is longer. The
+/// stop grace then starts again.
+const DRAIN_OPEN: DurationMs = DurationMs::from_secs(15);
 
 /// What the environment is doing.
 #[derive(Clone, Copy)]
@@ -452,9 +456,7 @@ impl<'a> Survey<'a> {
         match self.strategy {
             Strategy::Recreate => DurationMs::from_ms(0),
             Strategy::Rolling if self.state.is_unique(instance) => DurationMs::from_ms(0),
-            Strategy::Rolling => {
-                process.map_or(limits::DRAIN_OPEN, |own| own.stop_grace.max(limits::DRAIN_OPEN))
-            }
+            Strategy::Rolling => process.map_or(DRAIN_OPEN, |own| own.stop_grace.max(DRAIN_OPEN)),
         }
     }
 

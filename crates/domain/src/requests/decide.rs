@@ -5,6 +5,7 @@ use crate::{
     command::Context,
     decide::{Decision, conflict, done},
     event::{Actor, Event},
+    plan::VERDICTS,
     rejection::Rejection,
     state::State,
 };
@@ -32,7 +33,7 @@ pub(crate) fn acceptable(state: &State, request: RequestId, context: &Context) -
         return Err(Rejection::RequestAhead { request, now: context.now });
     }
     // Only principals that fill the memory must wait for the horizon to move.
-    match state.requests.are_crowded_by(context.actor, 2 * limits::VERDICTS) {
+    match state.requests.are_crowded_by(context.actor, 2 * VERDICTS) {
         true => Err(Rejection::Crowded),
         false => Ok(()),
     }

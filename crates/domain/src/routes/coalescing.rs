@@ -7,8 +7,11 @@ use crate::{
     observed::Observed,
     state::{Route, State},
 };
-use holdfast_types::{HostPattern, limits, manifest::RouteMode};
+use holdfast_types::{HostPattern, manifest::RouteMode};
 use std::collections::BTreeSet;
+
+/// Hosts of other apps that a warning about such a certificate names.
+const COVERED_HOSTS_SHOWN: usize = 3;
 
 /// Which hosts of other environments the certificates behind a TLS route cover. Those of other orgs are not named.
 pub fn warning(state: &State, observed: &Observed, route: &Route) -> Option<String> {
@@ -31,8 +34,7 @@ pub fn warning(state: &State, observed: &Observed, route: &Route) -> Option<Stri
             false => "a host of another org".to_owned(),
         })
     });
-    let covered =
-        Vec::from_iter(covered.take(limits::COVERED_HOSTS_SHOWN).collect::<BTreeSet<_>>()).join(", ");
+    let covered = Vec::from_iter(covered.take(COVERED_HOSTS_SHOWN).collect::<BTreeSet<_>>()).join(", ");
     (!covered.is_empty()).then(|| {
         format!(
             "its certificate also covers {covered}: with HTTP/2, browsers can send those requests to this app"

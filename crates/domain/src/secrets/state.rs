@@ -3,13 +3,16 @@
 use super::{Sealed, SecretEvent, Wrapped};
 use crate::event::{Actor, Envelope};
 use crate::state::{Deploy, DeployState, Environment, State};
-use holdfast_types::{DeployId, EnvId, EventId, SecretKey, Timestamp, limits};
+use holdfast_types::{DeployId, EnvId, EventId, SecretKey, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// Versions of an environment's secrets that can be restored, besides those that instances have.
+pub const SECRET_VERSIONS: u32 = 50;
 
 /// One value of a bundle. It stays sealed for the version that set it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,7 +161,7 @@ impl State {
         }));
         let version = BundleVersion { values, by, at, event: envelope.id, back_to };
         bundle.versions.insert(number, Arc::new(version));
-        let oldest = number.saturating_sub(limits::SECRET_VERSIONS);
+        let oldest = number.saturating_sub(SECRET_VERSIONS);
         bundle.versions.retain(|number, _| *number > oldest || used.contains(number));
         self.with_env(env, envelope, |_| {});
     }

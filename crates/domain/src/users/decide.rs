@@ -15,6 +15,11 @@ use crate::{
 };
 use holdfast_types::{Name, OrgId, PersonId, Timestamp, limits};
 
+/// Users.
+const PEOPLE: usize = 10_000;
+/// The longest text of a password's hash.
+pub const PASSWORD_HASH: usize = 256;
+
 /// Decides a command about users.
 pub(crate) fn decide(state: &State, command: &UserCommand, context: &Context) -> Result<Decision, Rejection> {
     match command {
@@ -39,7 +44,7 @@ fn add(
     if state.person_names.contains_key(name) {
         return Err(Rejection::NameTaken { what: "user", name: name.clone() });
     }
-    at_most("users", state.person_names.len() + 1, limits::PEOPLE)?;
+    at_most("users", state.person_names.len() + 1, PEOPLE)?;
     check_role(role, hash)?;
     let person = PersonId::from_parts(context.now, context.dice(0));
     let added = Event::PersonAdded { person, org, name: name.clone(), role, hash: hash.to_owned() };
@@ -160,7 +165,7 @@ pub(crate) fn check_role(role: Role, hash: &str) -> Result<(), Rejection> {
     if matches!(role, Role::Join | Role::Node | Role::MemberJoin) {
         return Err(Rejection::Invalid { what: "the role".to_owned(), why: "is not a role of users" });
     }
-    if hash.len() > limits::PASSWORD_HASH {
+    if hash.len() > PASSWORD_HASH {
         return Err(Rejection::Invalid { what: "the password's hash".to_owned(), why: "is too long" });
     }
     Ok(())

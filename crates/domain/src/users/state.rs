@@ -4,9 +4,12 @@ use crate::{
     event::{Envelope, Event, Role},
     state::State,
 };
-use holdfast_types::{EventId, Name, OrgId, ParseError, PersonId, TokenId, limits};
+use holdfast_types::{EventId, Name, OrgId, ParseError, PersonId, TokenId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, str::FromStr};
+
+/// The longest scope.
+const SCOPE_CHARS: usize = 64;
 
 /// A user. Removed users are remembered, because events refer to them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +124,7 @@ impl FromStr for Scope {
         let act = text.strip_prefix("confirm:").and_then(|act| act.split_once('.'));
         match act {
             None if text == REVEAL => Ok(Self(text.to_owned())),
-            Some((noun, verb)) if is_word(noun) && is_word(verb) && text.len() <= limits::SCOPE_CHARS => {
+            Some((noun, verb)) if is_word(noun) && is_word(verb) && text.len() <= SCOPE_CHARS => {
                 Ok(Self(text.to_owned()))
             }
             _ => Err(ParseError::new(

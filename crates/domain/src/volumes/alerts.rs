@@ -7,6 +7,11 @@ use holdfast_types::{
     volume::{Condition, Usage},
 };
 
+/// How late the proof of a volume's backup may be, beyond twice its schedule.
+const VOLUME_PROOF_SLACK: DurationMs = DurationMs::from_secs(600);
+/// How far the use of a nearly full volume must fall before its alert ends, in percent.
+const VOLUME_FULL_HYSTERESIS_PERCENT: u64 = 2;
+
 /// The alerts of volumes to raise and to clear.
 pub(crate) fn steps(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let mut steps = Vec::new();
@@ -58,7 +63,7 @@ fn findings(
         }
     };
     let is_raised = volume.alerts.contains_key(&Alert::VolumeFull);
-    let hysteresis = if is_raised { limits::VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
+    let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
     let from = limits::VOLUME_NEARLY_FULL_PERCENT - hysteresis;
     let usage = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()?.usage.get(&id));
     let full = match usage.map(percent) {
@@ -88,6 +93,6 @@ impl Volume {
         let began = self.ready?.max(self.scheduled);
         let since = self.last_proven().map_or(began, |backup| backup.at.max(began));
         let round = policy.every.as_ms().saturating_add(policy.verify_interval().as_ms());
-        Some(since.plus(DurationMs::from_ms(round.saturating_mul(2))).plus(limits::VOLUME_PROOF_SLACK))
+        Some(since.plus(DurationMs::from_ms(round.saturating_mul(2))).plus(VOLUME_PROOF_SLACK))
     }
 }

@@ -16,6 +16,11 @@ use holdfast_types::{
 };
 use std::sync::Arc;
 
+/// Volumes of one environment that are not deleted.
+const ENV_VOLUMES: usize = 4096;
+/// Bytes of the URL of a backup store or a repository.
+pub(super) const BACKUP_STORE_URL_BYTES: usize = 1000;
+
 /// Decides a command about volumes.
 pub(crate) fn decide(
     state: &State,
@@ -72,7 +77,7 @@ pub(super) fn busy(volume: &Volume, is: impl Into<String>, instead: impl Into<St
 }
 
 pub(super) fn check_url(what: &str, url: &str) -> Result<(), Rejection> {
-    at_most(format!("bytes of {what}"), url.len(), limits::BACKUP_STORE_URL_BYTES)?;
+    at_most(format!("bytes of {what}"), url.len(), BACKUP_STORE_URL_BYTES)?;
     let place = url.strip_prefix("s3://").or_else(|| url.strip_prefix('/')).unwrap_or_default();
     if place.is_empty() || place.contains(char::is_control) || place.split('/').any(|part| part == "..") {
         let why = "must be an absolute directory or s3://BUCKET/PREFIX, without ..";
@@ -96,7 +101,7 @@ pub(crate) fn may_create(state: &State, env: EnvId, size: ByteSize) -> Result<()
     find_env(state, env)?;
     check_size(size)?;
     let kept = state.volumes.of_env(env).filter(|(_, volume)| volume.desired != DesiredVolume::Deleted);
-    at_most("volumes of an environment", kept.count() + 1, limits::ENV_VOLUMES)
+    at_most("volumes of an environment", kept.count() + 1, ENV_VOLUMES)
 }
 
 /// Rejects a replica that no process can have.

@@ -6,6 +6,7 @@ use crate::{
     event::Event,
     rejection::Rejection,
     state::{InstanceState, State},
+    volumes::decide::BACKUP_STORE_URL_BYTES,
 };
 use holdfast_types::{
     NodeId, Timestamp, VolumeId, limits,
@@ -73,7 +74,7 @@ fn bounded(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     report.backups.retain(|_| places.next().is_some_and(|place| place >= oldest || Some(place) == proven));
     for Backup { id, repository, .. } in &report.backups {
         at_most("bytes of a backup's id", id.len(), 64)?;
-        at_most("bytes of a repository's URL", repository.len(), 2 * limits::BACKUP_STORE_URL_BYTES)?;
+        at_most("bytes of a repository's URL", repository.len(), 2 * BACKUP_STORE_URL_BYTES)?;
     }
     while report.results.len() > 4 * limits::VOLUME_TASKS {
         report.results.pop_first();

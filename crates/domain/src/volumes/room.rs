@@ -4,11 +4,12 @@ use super::VolumeRefusal;
 use crate::{
     decide::missing,
     observed::{Observed, RoleStatus},
+    plan::ALERT_NAMED,
     rejection::Rejection,
     state::{Node, State},
 };
 use holdfast_types::{
-    ByteSize, EnvId, NodeId, VolumeId, limits,
+    ByteSize, EnvId, NodeId, VolumeId,
     plan::{NodeRole, Reason},
     volume::{DesiredVolume, NodeVolumes, Usage},
 };
@@ -114,7 +115,7 @@ impl Rooms {
                 Err(refusal) => refusals.push(refusal.to_string()),
             }
         }
-        refusals.truncate(limits::ALERT_NAMED);
+        refusals.truncate(ALERT_NAMED);
         let why = if refusals.is_empty() { "no node has an agent".to_owned() } else { refusals.join(". ") };
         let best = fitting.into_iter().max().map(|(.., id)| id);
         best.ok_or_else(|| VolumeRefusal::NoNode { wanted, why }.into())

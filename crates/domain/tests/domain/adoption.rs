@@ -182,17 +182,16 @@ fn what_instances_are_is_told_afresh_after_an_adoption() {
 #[test]
 fn an_adoption_is_bounded() {
     let (mut world, _, _) = taken_back();
-    let many: Vec<Taken> = (0..=holdfast_types::limits::ADOPTED_LOGS)
-        .map(|nth| taken(&nth.to_string(), Generation::new(1)))
-        .collect();
+    let many: Vec<Taken> =
+        (0..=holdfast_domain::ADOPTED_LOGS).map(|nth| taken(&nth.to_string(), Generation::new(1))).collect();
     let refused = world.submit(adopt(many, Vec::new())).expect_err("too many");
     assert!(matches!(refused, Rejection::TooMany { .. }), "{refused}");
     let refused = world.submit(adopt(vec![taken("", Generation::new(1))], Vec::new())).expect_err("nobody");
     assert!(matches!(refused, Rejection::Invalid { .. }), "{refused}");
     // Past the bound the first adopted are forgotten: a node that still holds one is shown again.
-    for nth in 0..=holdfast_types::limits::ADOPTED_LOGS {
+    for nth in 0..=holdfast_domain::ADOPTED_LOGS {
         world.ok(adopt(vec![taken(&format!("log-{nth}"), Generation::new(1))], Vec::new()));
     }
-    assert_eq!(world.state.adoption().expect("adopted").of.len(), holdfast_types::limits::ADOPTED_LOGS);
+    assert_eq!(world.state.adoption().expect("adopted").of.len(), holdfast_domain::ADOPTED_LOGS);
     assert!(!world.state.has_adopted(NEW, &held("log-0", 1, 1)));
 }

@@ -14,7 +14,6 @@ use holdfast_domain::{
 use holdfast_types::{
     Digest, DurationMs, HostPattern, OrgId, Timestamp,
     certificate::{Cause, Facts, Failure, Ledger, Renewal, Try},
-    limits,
     manifest::RouteMode,
 };
 use std::sync::Arc;
@@ -173,7 +172,7 @@ fn a_challenge_that_is_not_withdrawn_ends_by_itself() {
     record(&mut world, CertificateEvent::Challenged { org, host: host(SHOP), key_authorization });
     assert!(after(&mut world, DurationMs::from_secs(1)).is_empty());
     assert_eq!(edge_plan(&world.state, "log").challenges[0].key_authorization, "token.thumbprint");
-    assert_eq!(after(&mut world, limits::CHALLENGE_KEPT), ["certificate.challenge_withdrawn"]);
+    assert_eq!(after(&mut world, holdfast_domain::CHALLENGE_KEPT), ["certificate.challenge_withdrawn"]);
     assert!(edge_plan(&world.state, "log").challenges.is_empty());
 }
 

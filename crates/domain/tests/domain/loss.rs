@@ -7,7 +7,7 @@ use holdfast_domain::{
     state::InstanceState,
 };
 use holdfast_types::{
-    ByteSize, DurationMs, InstanceId, NodeId, limits,
+    ByteSize, DurationMs, InstanceId, NodeId,
     manifest::Manifest,
     plan::{Change, NodeRole},
 };
@@ -244,7 +244,7 @@ fn an_app_whose_hosts_keep_failing_moves_less_and_less_often() {
     let (mut world, _) = hosts(["a", "b"], 512, web(1));
     let waits: Vec<u32> = (0..6).map(|_| flap(&mut world)).collect();
     assert_eq!(waits, [10, 10, 10, 12, 32, 72]);
-    world.wait(limits::MOVE_WINDOW);
+    world.wait(holdfast_domain::MOVE_WINDOW);
     seconds(&mut world, 1);
     assert_eq!([flap(&mut world), flap(&mut world)], [10, 10]);
 }
@@ -257,7 +257,7 @@ fn moves_stop_at_the_limit_of_the_hour_which_alerts() {
     }
     assert_eq!(raised(&world), [Alert::MoveLimit]);
     assert_eq!(flap(&mut world), u32::MAX);
-    world.wait(limits::MOVE_WINDOW);
+    world.wait(holdfast_domain::MOVE_WINDOW);
     seconds(&mut world, 1);
     assert_eq!((flap(&mut world), raised(&world)), (10, vec![]));
 }

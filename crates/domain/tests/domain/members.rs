@@ -157,7 +157,7 @@ fn names_and_addresses_are_one_of_a_kind_and_sound() {
     let mut refused = |new: NewMember| admit(&mut world, SECRET, new).expect_err("refused").code();
     assert_eq!(refused(member("one", "10.0.0.2:7071")), "name_taken");
     assert_eq!(refused(member("two", "10.0.0.1:7071")), "conflict");
-    let long = format!("{}:1", "a".repeat(limits::ADDRESS_CHARS));
+    let long = format!("{}:1", "a".repeat(holdfast_domain::ADDRESS_CHARS));
     for peer in ["", "host", "host:", ":1", "host:0", "host:65536", "a b:1", "fd00::1:7071", "ü:1", &long] {
         assert_eq!(refused(member("two", peer)), "invalid_request", "{peer:?}");
     }
@@ -222,7 +222,7 @@ fn a_guarded_act_leaves_its_record_within_bounds() {
     assert_eq!(world.state.cluster_sequence, before + 1);
     let long = "x".repeat(limits::REASON_CHARS + 1);
     assert_eq!(world.submit(record("cluster handover", &long)).expect_err("too long").code(), "too_many");
-    for act in ["", "two\nlines", &"x".repeat(limits::ACT_CHARS + 1)] {
+    for act in ["", "two\nlines", &"x".repeat(holdfast_domain::ACT_CHARS + 1)] {
         assert_eq!(world.submit(record(act, "")).expect_err("no name").code(), "invalid_request");
     }
 }

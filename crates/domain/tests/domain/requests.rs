@@ -144,7 +144,7 @@ fn who_writes_without_end_is_never_refused_for_it_and_forgetting_never_doubles()
     let (mut world, env) = world();
     let (first, spacing) = (world.now, 5);
     let id = |nth: u64| RequestId::from_parts(first.plus(DurationMs::from_ms(nth * spacing)), 1);
-    let last = limits::VERDICTS as u64;
+    let last = holdfast_domain::VERDICTS as u64;
     for nth in 0..=last {
         let (principal, body) = (ASKER, [1; 32]);
         let verdict = Verdict::Executed(Done { summary: "written".into(), ..Done::default() });
@@ -183,7 +183,7 @@ fn who_writes_without_end_is_never_refused_for_it_and_forgetting_never_doubles()
         sequence: 1,
         event: Event::HorizonMoved { to },
     });
-    assert_eq!(world.state.requests.len(), limits::VERDICTS / 10 * 9);
+    assert_eq!(world.state.requests.len(), holdfast_domain::VERDICTS / 10 * 9);
     assert_eq!(garbage(&world.state, world.now), [], "there is room for a while");
     // At this pace a lost answer is found again for 37 minutes.
     assert!(world.now.since(to) > DurationMs::from_secs(37 * 60));
@@ -198,7 +198,7 @@ fn who_writes_without_end_is_never_refused_for_it_and_forgetting_never_doubles()
         };
         holdfast_domain::handle(&world.state, &scale(env, 2), &context)
     };
-    let forgotten = last - limits::VERDICTS as u64 / 10 * 9;
+    let forgotten = last - holdfast_domain::VERDICTS as u64 / 10 * 9;
     let late = ask(forgotten);
     assert!(matches!(late, Handled::Rejected(Rejection::RequestExpired { .. })), "{late:?}");
     assert!(matches!(ask(forgotten + 1), Handled::Repeated(_)));

@@ -310,9 +310,9 @@ fn old_versions_are_forgotten_unless_an_instance_has_them() {
     passes(&mut world, 10);
     assert_eq!(versions(&world, env), [Some(1), Some(1)]);
     // No pass in between: all instances still have the first.
-    (0..limits::SECRET_VERSIONS + 5).for_each(|_| drop(set(&mut world, env, &["A"])));
+    (0..holdfast_domain::SECRET_VERSIONS + 5).for_each(|_| drop(set(&mut world, env, &["A"])));
     let kept: Vec<u32> = world.state.secrets.bundles[&env].versions.keys().copied().collect();
-    assert_eq!(kept.len() as u32, limits::SECRET_VERSIONS + 1);
+    assert_eq!(kept.len() as u32, holdfast_domain::SECRET_VERSIONS + 1);
     assert_eq!(kept[..2], [1, 7], "the first is in use, those after it are not");
     world.delete_env(env).expect("deleted");
     assert!(!world.state.secrets.bundles.contains_key(&env), "they go with their environment");

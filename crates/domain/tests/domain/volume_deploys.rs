@@ -406,7 +406,7 @@ fn volumes_are_created_only_where_they_can_be() {
     assert!(scene.world.state.volumes.all.is_empty());
     assert!(
         plan::next_wake(&scene.world.state, scene.env(), &scene.world.observed, scene.world.now)
-            <= Some(scene.world.now.plus(holdfast_types::limits::PLACEMENT_RETRY))
+            <= Some(scene.world.now.plus(holdfast_domain::PLACEMENT_RETRY))
     );
     scene.pools.insert(small, 200);
     assert_eq!(

@@ -10,7 +10,7 @@ use holdfast_domain::{
     state::Webhook,
     webhooks::{GivenUp, WebhookCommand, WebhookEvent},
 };
-use holdfast_types::{Epoch, EventId, OrgId, WebhookId, limits};
+use holdfast_types::{Epoch, EventId, OrgId, WebhookId};
 
 fn create(
     desk: &mut Desk,
@@ -124,7 +124,7 @@ fn what_was_served_waits_no_more_and_one_that_never_answers_is_suspended_and_say
     assert_eq!(desk.world.state.head, head, "it is written down once");
     let gone = |event: &EventId| GivenUp { event: *event, tries: 8, why: "no answer".into() };
     serve(&mut desk, id, vec![], events[2..].iter().map(gone).collect());
-    assert_eq!(limits::WEBHOOK_SUSPEND_AFTER, 3);
+    assert_eq!(holdfast_domain::WEBHOOK_SUSPEND_AFTER, 3);
     let found = hook(&desk, id);
     assert_eq!((found.delivered, found.given_up.len(), found.waiting.len()), (2, 3, 0));
     let why = found.suspended.as_deref().expect("suspended");

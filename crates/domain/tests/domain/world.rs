@@ -271,7 +271,7 @@ impl World {
     pub fn plan(&mut self) -> usize {
         let mut taken = 0;
         let mut run = |world: &mut Self, steps: Vec<Step>| {
-            assert!(steps.len() <= holdfast_types::limits::PLAN_STEPS, "a pass is bounded");
+            assert!(steps.len() <= holdfast_domain::PLAN_STEPS, "a pass is bounded");
             taken += steps.len();
             steps.into_iter().for_each(|step| drop(world.step(step)));
         };

@@ -1,10 +1,11 @@
 use super::*;
 use crate::{
+    backend::EDGE_RETIRED,
     backend::{InstanceCounters, OpenConnection},
     connection::Outcome,
 };
 use holdfast_types::{
-    EnvId, RouteId, limits,
+    EnvId, RouteId,
     plan::{Backend, EdgeRoute, RouteMatch},
 };
 use std::{
@@ -95,7 +96,7 @@ fn acked_means_unused() {
     });
     assert_eq!(active.acknowledged(), Generation::new(GENERATIONS));
     assert_eq!(active.draining(), []);
-    assert!(active.instance_metrics().len() <= limits::EDGE_RETIRED + 1, "old instances are forgotten");
+    assert!(active.instance_metrics().len() <= EDGE_RETIRED + 1, "old instances are forgotten");
 }
 
 #[test]

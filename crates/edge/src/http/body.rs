@@ -3,7 +3,7 @@
 use super::{client::Client, exchange::Exchange, pages::Refusal, pool::Borrowed, send_timeout};
 use crate::hosts::Lost;
 use bytes::Bytes;
-use holdfast_types::{limits, manifest::HttpVersion};
+use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
     Version,
     body::{Body, Frame, Incoming, SizeHint},
@@ -19,6 +19,11 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
+
+/// How long an edge reads and discards the rest of a request that is already answered (`lingering_time`: 30 s).
+const HTTP_LINGER: DurationMs = DurationMs::from_secs(30);
+/// How long the client may pause meanwhile (`lingering_timeout`: 5 s).
+const HTTP_LINGER_PAUSE: DurationMs = DurationMs::from_secs(2);
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
 
@@ -101,9 +106,9 @@ impl Drop for Upload {
         // There is none while the process ends.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let request = upload.client.begin_request();
-        runtime.spawn(timeout(limits::HTTP_LINGER.into(), async move {
+        runtime.spawn(timeout(HTTP_LINGER.into(), async move {
             let (_request, mut body) = (request, Pin::new(&mut upload.body));
-            let pause = limits::HTTP_LINGER_PAUSE.into();
+            let pause = HTTP_LINGER_PAUSE.into();
             while let Ok(Some(Ok(_))) =
                 timeout(pause, poll_fn(|context| body.as_mut().poll_frame(context))).await
             {}

@@ -5,7 +5,7 @@ use crate::{
     backend::{OpenConnection, Target},
     routing_table::{Route, RouteCounters},
 };
-use holdfast_types::{RouteId, limits, manifest::HttpOptions};
+use holdfast_types::{RouteId, manifest::HttpOptions};
 use hyper::{
     StatusCode,
     header::{HeaderValue, REFERER, USER_AGENT},
@@ -18,6 +18,8 @@ use std::{
 };
 use tokio::time::Instant;
 
+/// Bytes of a target, `Referer` or `User-Agent` in a line of the access log.
+const ACCESS_LOG_FIELD: usize = 512;
 /// The status that is recorded if the client leaves before the response, as by nginx.
 const CLIENT_LEFT: u16 = 499;
 
@@ -143,5 +145,5 @@ impl Drop for Exchange {
 
 /// The beginning of a client's text, without quotes and control characters.
 fn escaped(text: &[u8]) -> String {
-    text[..text.len().min(limits::ACCESS_LOG_FIELD)].escape_ascii().to_string()
+    text[..text.len().min(ACCESS_LOG_FIELD)].escape_ascii().to_string()
 }

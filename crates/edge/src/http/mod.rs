@@ -20,9 +20,9 @@ mod send_timeout;
 mod socket;
 mod tunnel;
 
-use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::Shared};
+use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::HTTP_HEAD_WAIT, edge::Shared};
 use client::{Client, ClientIo};
-use holdfast_types::{HostName, limits, manifest::HttpVersion};
+use holdfast_types::{HostName, manifest::HttpVersion};
 use hyper::{
     body::Incoming,
     server::conn::{http1, http2},
@@ -45,6 +45,10 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
+/// The largest head of a request or response, in bytes.
+const HTTP_HEAD: usize = 64 << 10;
+/// Requests in progress on one HTTP/2 connection (`http2_max_concurrent_streams`: 128).
+const HTTP2_STREAMS: u32 = 128;
 /// The flow-control window of an upload over HTTP/2: 10 MB/s at a round trip of 100 ms. That of a connection is larger,
 /// so that an app which does not read holds up no other.
 const UPLOAD_WINDOW: u32 = 1 << 20;
@@ -83,7 +87,7 @@ async fn handshake(shared: &Shared, stream: TcpStream, hello: Vec<u8>) -> Option
         }
     });
     // After a refused ClientHello this only sends the alert.
-    let wait = if is_valid { limits::HTTP_HEAD_WAIT.into() } else { SHORT_IDLE };
+    let wait = if is_valid { HTTP_HEAD_WAIT.into() } else { SHORT_IDLE };
     timeout(wait, accept).await.ok()?.ok().filter(|_| is_valid).map(Box::new)
 }
 
@@ -99,8 +103,8 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
     let io = TokioIo::new(ClientIo::http1(stream, client));
     let connection = http1::Builder::new()
         .header_read_timeout(None)
-        .max_header_size(limits::HTTP_HEAD)
-        .max_buf_size(limits::HTTP_HEAD)
+        .max_header_size(HTTP_HEAD)
+        .max_buf_size(HTTP_HEAD)
         .title_case_headers(true)
         .serve_connection(io, service_fn(|request| respond(client, request)))
         .with_upgrades();
@@ -114,11 +118,11 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
 async fn serve_http2(client: &Arc<Client>, stream: Box<TlsStream<Socket>>) {
     let io = TokioIo::new(ClientIo::http2(stream, client));
     let connection = http2::Builder::new(send_timeout::Executor(client.shared.config.send_wait))
-        .max_concurrent_streams(limits::HTTP2_STREAMS)
-        .max_header_list_size(limits::HTTP_HEAD as u32)
+        .max_concurrent_streams(HTTP2_STREAMS)
+        .max_header_list_size(HTTP_HEAD as u32)
         .initial_stream_window_size(UPLOAD_WINDOW)
         .initial_connection_window_size(8 * UPLOAD_WINDOW)
-        .max_send_buf_size(2 * limits::HTTP_HEAD)
+        .max_send_buf_size(2 * HTTP_HEAD)
         .serve_connection(io, service_fn(|request| respond(client, request)));
     drive(client, Box::pin(connection), HttpVersion::Http2, http2::Connection::graceful_shutdown).await;
 }

@@ -1,11 +1,11 @@
 //! Connections to one instance that are kept for further requests.
 //!
 //! An HTTP/1 connection leaves the pool for each request. An HTTP/2 connection stays and is shared. Idle connections do
-//! not count as open for draining, and are closed after [`limits::HTTP_POOL_IDLE`].
+//! not count as open for draining, and are closed after [`HTTP_POOL_IDLE`].
 
-use super::{body::Upload, socket::Socket};
-use crate::backend::Target;
-use holdfast_types::{limits, manifest::HttpVersion};
+use super::{HTTP_HEAD, body::Upload, socket::Socket};
+use crate::{backend::Target, connection::EDGE_CONNECT_TOTAL};
+use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
     Request, Response,
     body::Incoming,
@@ -24,6 +24,11 @@ use std::{
 };
 use tokio::{net::TcpStream, time::Instant};
 
+/// Idle connections that an edge keeps to one instance.
+const HTTP_POOL: usize = 256;
+/// How long an edge keeps an idle connection to an instance. Servers close theirs after 2 s (Gunicorn), 5 s (Node.js,
+/// Apache, Uvicorn) or more; a request that is sent at that moment is lost, so the edge closes first.
+const HTTP_POOL_IDLE: DurationMs = DurationMs::from_secs(1);
 /// Requests on one HTTP/2 connection: the least that RFC 9113, 6.5.2, recommends servers to allow.
 const STREAMS: usize = 100;
 /// The flow-control window of one response. That of a connection has room for all, so a slow client stalls no other.
@@ -109,7 +114,7 @@ impl Borrowed {
         let sender = match version {
             HttpVersion::Http1 => {
                 let mut builder = http1::Builder::new();
-                builder.title_case_headers(true).max_buf_size(2 * limits::HTTP_HEAD);
+                builder.title_case_headers(true).max_buf_size(2 * HTTP_HEAD);
                 let (sender, connection) = builder.handshake(io).await?;
                 tokio::spawn(connection.with_upgrades());
                 Sender::Http1(sender)
@@ -117,12 +122,12 @@ impl Borrowed {
             HttpVersion::Http2 => {
                 // Requests would go on joining a connection to a machine that is gone.
                 let _broken = socket2::SockRef::from(&io.inner().0)
-                    .set_tcp_user_timeout(Some(limits::EDGE_CONNECT_TOTAL.into()));
+                    .set_tcp_user_timeout(Some(EDGE_CONNECT_TOTAL.into()));
                 let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
                     .initial_stream_window_size(WINDOW)
                     .initial_connection_window_size(WINDOW * STREAMS as u32)
-                    .max_header_list_size(limits::HTTP_HEAD as u32)
-                    .max_send_buf_size(2 * limits::HTTP_HEAD)
+                    .max_header_list_size(HTTP_HEAD as u32)
+                    .max_send_buf_size(2 * HTTP_HEAD)
                     .handshake(io)
                     .await?;
                 let streams = Arc::new(AtomicUsize::new(STREAMS));
@@ -181,12 +186,12 @@ impl Borrowed {
 }
 
 fn is_fresh(used: Instant, now: Instant) -> bool {
-    now < used + Duration::from(limits::HTTP_POOL_IDLE)
+    now < used + Duration::from(HTTP_POOL_IDLE)
 }
 
 fn keep(target: &Arc<Target>, sender: Sender) {
     let mut pool = target.pool.0.lock();
-    if pool.all.len() >= limits::HTTP_POOL {
+    if pool.all.len() >= HTTP_POOL {
         pool.all.remove(0);
     }
     pool.all.push((sender, Instant::now()));
@@ -198,7 +203,7 @@ fn keep(target: &Arc<Target>, sender: Sender) {
 /// Drops the connections that were not used for a while, until there are none. Requests in progress go on.
 async fn sweep(target: Arc<Target>) {
     loop {
-        tokio::time::sleep(Duration::from(limits::HTTP_POOL_IDLE) / 4).await;
+        tokio::time::sleep(Duration::from(HTTP_POOL_IDLE) / 4).await;
         let (mut pool, now) = (target.pool.0.lock(), Instant::now());
         pool.all.retain(|(_, used)| is_fresh(*used, now));
         if pool.all.is_empty() {

@@ -22,12 +22,13 @@ use super::{
 use crate::{
     backend::Target,
     connect::{self, Candidates},
+    connection::EDGE_CONNECT_TOTAL,
     edge::Shared,
     routing_table::{Named, Route, Table},
 };
 use futures_util::future::BoxFuture;
 use holdfast_types::{
-    HostName, limits,
+    HostName,
     manifest::{HttpOptions, HttpVersion},
 };
 use hyper::{
@@ -422,7 +423,7 @@ async fn connection_of(
             return pooled;
         }
         let new = Box::pin(async {
-            let deadline = now + Duration::from(limits::EDGE_CONNECT_TOTAL);
+            let deadline = now + Duration::from(EDGE_CONNECT_TOTAL);
             let stream = connect::to(shared, deadline, route, target, true).await?;
             crate::listener::set_keepalive(&stream);
             Borrowed::new(target, version, stream).await.ok()

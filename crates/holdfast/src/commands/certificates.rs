@@ -7,8 +7,11 @@ use super::{
 use crate::{context::Context, failure::Failure, files};
 use clap::Subcommand;
 use holdfast_api::{CertificateRequest, SecretText, routes};
-use holdfast_types::{HostPattern, limits};
+use holdfast_types::HostPattern;
 use std::path::{Path, PathBuf};
+
+/// Bytes of a file that `holdfast certs upload` reads.
+const CERTIFICATE_FILE: usize = 64 << 10;
 
 #[derive(Debug, Subcommand)]
 pub enum CertsVerb {
@@ -60,7 +63,7 @@ pub async fn run(context: &Context, verb: Option<CertsVerb>) -> Result<(), Failu
 }
 
 fn pem(file: &Path) -> Result<SecretText, Failure> {
-    let text = files::read_text(file, limits::CERTIFICATE_FILE as u64);
+    let text = files::read_text(file, CERTIFICATE_FILE as u64);
     text.map(SecretText::new).map_err(|error| {
         let what = format!("{} cannot be read as PEM: {error}", file.display());
         Failure::usage(what, "holdfast certs upload --cert fullchain.pem --key privkey.pem")

@@ -2,9 +2,12 @@
 
 use crate::{context::Context, failure::Failure, output};
 use holdfast_api::{DnsStatus, routes};
-use holdfast_types::{HostPattern, limits};
+use holdfast_types::{DurationMs, HostPattern};
 use serde::Serialize;
 use std::net::IpAddr;
+
+/// The time to live that `holdfast dns` proposes: so long clients keep trying an edge that was removed.
+const DNS_TTL: DurationMs = DurationMs::from_secs(60);
 
 /// A resource record.
 #[derive(Debug, Serialize)]
@@ -31,7 +34,7 @@ pub async fn run(context: &Context) -> Result<(), Failure> {
 }
 
 fn records(status: &DnsStatus) -> Vec<Record<'_>> {
-    let (ttl, mut records) = (limits::DNS_TTL.as_ms() / 1000, Vec::new());
+    let (ttl, mut records) = (DNS_TTL.as_ms() / 1000, Vec::new());
     for name in &status.names {
         let record = |address: IpAddr| Record { name: &name.name, ttl, kind: record_type(address), address };
         records.extend(status.wanted(name).into_iter().map(record));

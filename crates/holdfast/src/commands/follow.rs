@@ -2,7 +2,7 @@
 //!
 //! A deploy continues if its server fails: reads are repeated until they succeed or time out.
 
-use super::write::Executed;
+use super::{WAIT_DEFAULT, write::Executed};
 use crate::{
     context::{Context, EnvironmentName},
     failure::Failure,
@@ -13,6 +13,9 @@ use holdfast_api::{ClientError, Code, DeployRow, DeployState, EnvStatus, Outcome
 use holdfast_types::{DeployId, DurationMs, EventId, Name, limits};
 use serde::Serialize;
 use tokio::time::Instant;
+
+/// The delay before reopening a lost stream.
+const STREAM_REOPEN: DurationMs = DurationMs::from_secs(1);
 
 /// The result of a write as JSON.
 #[derive(Debug, Serialize)]
@@ -204,7 +207,7 @@ pub async fn deploy_to_end(
     deploy: DeployId,
     at_least: EventId,
 ) -> Result<DeployRow, Ended> {
-    let deadline = context.deadline(limits::WAIT_DEFAULT);
+    let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
     let mut printed = Vec::new();
@@ -246,7 +249,7 @@ pub async fn converged(
     process: Option<&Name>,
     at_least: EventId,
 ) -> Result<EnvStatus, Ended> {
-    let deadline = context.deadline(limits::WAIT_DEFAULT);
+    let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
     let ended = |why| Ended { whether: format!("{place} is as declared"), why };
@@ -322,7 +325,7 @@ pub async fn stream<T, P, S: Stream<Item = Result<T, ClientError>>>(
             Some(Err(_)) | None => output::note("the stream was lost; reopening it"),
         }
         stream = loop {
-            tokio::time::sleep(limits::STREAM_REOPEN.into()).await;
+            tokio::time::sleep(STREAM_REOPEN.into()).await;
             match open(&position).await {
                 Ok(stream) => break Box::pin(stream),
                 Err(ClientError::Problem(problem)) if problem.code.exit_code() != 6 => {

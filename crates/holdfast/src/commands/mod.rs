@@ -55,6 +55,9 @@ use holdfast_api::routes;
 use holdfast_types::{DurationMs, Name};
 use std::path::PathBuf;
 
+/// The default time that the command line waits for convergence.
+pub(crate) const WAIT_DEFAULT: DurationMs = DurationMs::from_secs(600);
+
 /// Commands of users and scripts.
 #[derive(Debug, Subcommand)]
 pub enum Daily {

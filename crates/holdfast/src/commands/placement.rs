@@ -1,6 +1,6 @@
 //! `nodes label` and `nodes drain --wait`
 
-use super::follow;
+use super::{WAIT_DEFAULT, follow};
 use crate::{context::Context, failure::Failure, output::Progress};
 use holdfast_api::{Code, NodeSettings, routes};
 use holdfast_types::{LabelValue, Name, ParseError, limits};
@@ -33,7 +33,7 @@ pub fn settings(changes: Vec<LabelChange>) -> NodeSettings {
 pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure> {
     let done = context.write(routes::NODE_DRAIN, &[&node], &()).await?;
     follow::print_receipt(context, done).await?;
-    let (deadline, mut progress) = (context.deadline(limits::WAIT_DEFAULT), Progress::new(context.form));
+    let (deadline, mut progress) = (context.deadline(WAIT_DEFAULT), Progress::new(context.form));
     loop {
         let status = match context.rows_with(routes::NODES, &[], &[("consistency", "leader")]).await {
             Ok(rows) => {

@@ -1,6 +1,6 @@
 //! `wait`: for a converged environment, the end of a deploy, a ready server or an event
 
-use super::follow;
+use super::{WAIT_DEFAULT, follow};
 use crate::{
     context::Context,
     failure::Failure,
@@ -45,7 +45,7 @@ async fn deploy_over(context: &Context, deploy: DeployId) -> Result<(), Failure>
 }
 
 async fn server_ready(context: &Context) -> Result<(), Failure> {
-    let deadline = context.deadline(limits::WAIT_DEFAULT);
+    let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
     let look = async || context.client.read(routes::HEALTH_READY, &[]).await;
     let ready = follow::persistently(look, deadline, &mut progress).await;
@@ -58,7 +58,7 @@ async fn server_ready(context: &Context) -> Result<(), Failure> {
 }
 
 async fn event_there(context: &Context, event: EventId) -> Result<(), Failure> {
-    let deadline = context.deadline(limits::WAIT_DEFAULT);
+    let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
     let before = EventId::new(event.get().saturating_sub(1));
     let query = EventsQuery { after: before, limit: Some(1), wait: false };

@@ -14,9 +14,12 @@ use holdfast_api::{
     routes,
 };
 use holdfast_rt::Failpoint;
-use holdfast_types::{EventId, RequestId, limits};
+use holdfast_types::{DurationMs, EventId, RequestId, limits};
 use serde::Serialize;
 use tokio::time::Instant;
+
+/// How long the command line polls for the outcome of a request after losing the connection.
+const OUTCOME_ASK: DurationMs = DurationMs::from_secs(5);
 
 /// A write that was executed.
 #[derive(Debug)]
@@ -69,7 +72,7 @@ pub async fn once<T>(
     if context.form.is_text() && !context.names_request() {
         output::note(&format!("request {id}"));
     }
-    let lookup_timeout = limits::OUTCOME_ASK.into();
+    let lookup_timeout = OUTCOME_ASK.into();
     let sending = Sending { id, to: &context.client, others: &context.others, lookup_timeout, next };
     let doubt = |error: &ClientError| {
         // With JSON standard error has only the problem.
@@ -109,8 +112,8 @@ fn earlier(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
 /// Rebuilds the receipt of a request from its events, after its answer was lost.
 async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed {
     let (id, last) = (state.request_id, state.event.unwrap_or(EventId::ZERO));
-    let client = by.clone().with_timeout(limits::OUTCOME_ASK.into());
-    let deadline = Instant::now() + limits::OUTCOME_ASK.into();
+    let client = by.clone().with_timeout(OUTCOME_ASK.into());
+    let deadline = Instant::now() + OUTCOME_ASK.into();
     let first = EventId::new(last.get().saturating_sub(limits::COMMAND_EVENTS as u64));
     let query = EventsQuery { after: first, limit: Some(limits::COMMAND_EVENTS), wait: false };
     let mut progress = output::Progress::new(Form::Json);

@@ -25,6 +25,8 @@ use saved::{Saved, saved_path};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Display, time::Duration};
 
+/// Servers that one command line knows: the one it contacts, and those it can ask for an outcome.
+const CLIENT_SERVERS: usize = 16;
 /// The default server.
 pub const DEFAULT_SERVER: &str = "http://127.0.0.1:7070";
 /// The org of a new server.
@@ -112,8 +114,8 @@ impl Context {
         let chosen = saved.choose(global)?;
         let known = saved.servers();
         let named = global.server.as_deref().map_or_else(|| known.clone(), |list| pinned(list, &known));
-        if named.is_empty() || named.len() > limits::CLIENT_SERVERS {
-            let what = format!("--server takes 1 to {} URLs, with commas between", limits::CLIENT_SERVERS);
+        if named.is_empty() || named.len() > CLIENT_SERVERS {
+            let what = format!("--server takes 1 to {} URLs, with commas between", CLIENT_SERVERS);
             return Err(Failure::usage(what, "holdfast --server http://127.0.0.1:7070 …"));
         }
         let stranger = named.iter().find(|server| !is_known(server, &known));

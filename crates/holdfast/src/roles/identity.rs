@@ -14,7 +14,7 @@ use crate::{
 use clap::Args;
 use holdfast_api::{ClientError, EnrolRequest, Enrolled, Fingerprint, NodeClient, ServerAddress};
 use holdfast_types::{
-    Labels, Name, NodeId, limits,
+    DurationMs, Labels, Name, NodeId, limits,
     network::IpPrefix,
     plan::{Capacity, NodeRole},
 };
@@ -28,6 +28,8 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
+/// How long an enrolling node waits for a server.
+pub(super) const ENROL_WAIT: DurationMs = DurationMs::from_secs(30);
 /// The file with the announced servers, one per line below the node's id: after the machine has joined another cluster
 /// they must not get its credential.
 const SERVERS_FILE: &str = "servers";
@@ -225,7 +227,7 @@ pub fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
 /// Tries one server after the other until one answers: a server that starts at the same time may need a moment, and a
 /// request that was not sent can be repeated.
 async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<Enrolled, Failure> {
-    let deadline = Instant::now() + limits::ENROL_WAIT.into();
+    let deadline = Instant::now() + ENROL_WAIT.into();
     let (mut request, mut is_logged) = (request.clone(), false);
     for server in servers.iter().cycle() {
         match NodeClient::enrol(server, fresh_request_id(), &request).await {

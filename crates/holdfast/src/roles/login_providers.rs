@@ -8,7 +8,7 @@ use holdfast_server::{
     Secret,
     providers::{Provider, Settings},
 };
-use holdfast_types::{Name, limits};
+use holdfast_types::Name;
 use serde::Deserialize;
 use std::{
     fs,
@@ -17,6 +17,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The largest file that names them.
+const PROVIDERS_FILE: u64 = 64 << 10;
 /// Permissions of other users, which a file with a secret must not have.
 const OTHERS: u32 = 0o077;
 
@@ -45,7 +47,7 @@ struct ProviderEntry {
 pub fn load(path: &Path, listen: SocketAddr) -> Result<Settings, Failure> {
     let failed =
         |why: String| Failure::usage(format!("{}: {why}", path.display()), "docs/login.md shows such a file");
-    let text = files::read_text(path, limits::PROVIDERS_FILE).map_err(|error| failed(error.to_string()))?;
+    let text = files::read_text(path, PROVIDERS_FILE).map_err(|error| failed(error.to_string()))?;
     let file: ProvidersFile =
         toml::from_str(&text).map_err(|error| failed(error.to_string().trim_end().to_owned()))?;
     let dir = path.parent().unwrap_or(Path::new("."));
@@ -74,7 +76,7 @@ fn secret(path: &Path) -> Result<Secret, Failure> {
     if mode & OTHERS != 0 {
         return Err(failed("other users can read this file, and it holds a secret".to_owned()));
     }
-    let text = files::read_text(path, limits::PROVIDERS_FILE).map_err(|error| failed(error.to_string()))?;
+    let text = files::read_text(path, PROVIDERS_FILE).map_err(|error| failed(error.to_string()))?;
     Ok(Secret::from_text(text.trim()))
 }
 

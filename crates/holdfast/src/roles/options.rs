@@ -19,6 +19,17 @@ use std::{
     str::FromStr,
 };
 
+/// The default number of backups to keep.
+const BACKUPS_KEPT: usize = 14;
+/// The default interval of log archiving.
+const ARCHIVE_EVERY: DurationMs = DurationMs::from_secs(10);
+/// The default interval of restore drills.
+const DRILL_EVERY: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
+/// The shortest lease that can be set: one renewal may fail.
+const NODE_LEASE_MIN: DurationMs = DurationMs::from_secs(5);
+/// The longest lease that can be set.
+const NODE_LEASE_MAX: DurationMs = DurationMs::from_secs(3600);
+
 /// Options of every role.
 #[derive(Clone, Debug, Args)]
 pub struct CommonArgs {
@@ -74,7 +85,7 @@ pub struct ControlPlaneArgs {
 
 fn node_lease(text: &str) -> Result<DurationMs, String> {
     let lease = text.parse::<DurationMs>().map_err(|error| error.to_string())?;
-    let (least, most) = (limits::NODE_LEASE_MIN, limits::NODE_LEASE_MAX);
+    let (least, most) = (NODE_LEASE_MIN, NODE_LEASE_MAX);
     (least..=most).contains(&lease).then_some(lease).ok_or_else(|| format!("must be {least} to {most}"))
 }
 
@@ -142,13 +153,13 @@ pub struct BackupsArgs {
     #[arg(long, value_name = "DURATION", default_value_t = limits::BACKUP_EVERY)]
     pub backup_every: DurationMs,
     /// The number of backups to keep
-    #[arg(long, value_name = "N", default_value_t = NonZeroUsize::new(limits::BACKUPS_KEPT).expect("more than 0"))]
+    #[arg(long, value_name = "N", default_value_t = NonZeroUsize::new(BACKUPS_KEPT).expect("more than 0"))]
     pub backup_keep: NonZeroUsize,
     /// How often new log entries are archived, or off
-    #[arg(long, value_name = "DURATION", default_value_t = Interval(Some(limits::ARCHIVE_EVERY)))]
+    #[arg(long, value_name = "DURATION", default_value_t = Interval(Some(ARCHIVE_EVERY)))]
     pub backup_archive: Interval,
     /// How often the last backup is restored as a test, or off
-    #[arg(long, value_name = "DURATION", default_value_t = Interval(Some(limits::DRILL_EVERY)))]
+    #[arg(long, value_name = "DURATION", default_value_t = Interval(Some(DRILL_EVERY)))]
     pub backup_drill: Interval,
     /// The directory for test restores [default: drill/ in the data directory]
     #[arg(long, value_name = "DIR")]

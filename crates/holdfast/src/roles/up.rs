@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     args::Global,
+    commands::WAIT_DEFAULT,
     context::{Context, fresh_request_id},
     failure::Failure,
     output,
@@ -127,11 +128,11 @@ impl Up {
     /// Starts the server of a machine that is no node yet, and waits until it answers.
     async fn start_first_server(&self, children: &mut Vec<Supervised>) -> Result<(), Failure> {
         children.push(Supervised::start(self.server(), FirstStart::Required)?);
-        let deadline = Instant::now() + limits::WAIT_DEFAULT.into();
+        let deadline = Instant::now() + WAIT_DEFAULT.into();
         while !self.is_ready(&children[0]).await {
             children[0].poll()?;
             if Instant::now() > deadline {
-                let what = format!("the server has started, but is not ready after {}", limits::WAIT_DEFAULT);
+                let what = format!("the server has started, but is not ready after {}", WAIT_DEFAULT);
                 let next = format!("holdfast wait ready --server {}", self.url());
                 return Err(Failure::cannot_start(what, Some(&next)));
             }

@@ -84,7 +84,7 @@ fn fm_t2_a_log_from_two_hours_ahead_goes_on_and_is_corrected() {
     let reason = ready["reason"].as_str().unwrap_or_default();
     assert!(reason.starts_with("the log's time is 2h ahead of the clocks"), "{ready}");
     // Not within some minutes of the machine's boot, which may have been just now.
-    let patience = SOON + Duration::from(limits::CLOCK_BOOT);
+    let patience = SOON + Duration::from(holdfast_rt::CLOCK_BOOT);
     let corrected = wait_for("the correction", patience, || {
         cluster.events(0).into_iter().find(|event| event["kind"] == "clock.corrected")
     });

@@ -416,7 +416,7 @@ fn fm_cfg4_a_client_of_a_member_that_is_cut_off_is_told_what_the_others_publish(
     let old = wait_for("its age", SOON, || page(followed::WATCH).filter(|page| page.age_ms.is_some()));
     let old = old.expect("a page");
     assert_eq!(old.news.last().map(values).as_deref(), Some("count=3"));
-    assert!(old.age_ms >= Some(limits::STALE_AFTER.as_ms()), "{old:?}");
+    assert!(old.age_ms >= Some(holdfast_server::STALE_AFTER.as_ms()), "{old:?}");
     let more = page(&format!("{}?wait=true&after={}", followed::WATCH, old.after)).expect("it does not wait");
     assert!(more.news.is_empty(), "{more:?}");
 

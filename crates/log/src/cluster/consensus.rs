@@ -15,7 +15,7 @@ use crate::{
     wal::{MemberLog, Mistake, epoch_payload, read_epoch},
 };
 use holdfast_rt::{Failpoint, Spawner, TaskHandle};
-use holdfast_types::{Epoch, Index, NodeId, Term, limits};
+use holdfast_types::{DurationMs, Epoch, Index, NodeId, Term, limits};
 use openraft::{
     Config, Raft, ServerState, SnapshotPolicy, StepDownPolicy, async_runtime::watch::WatchReceiver as _,
     errors::ClientWriteError, metrics::RaftServerMetrics, raft::ClientWriteResult,
@@ -31,6 +31,10 @@ use tokio::{
     time::Instant,
 };
 
+/// How often a member of a cluster tests its disk.
+const DISK_TRIED: DurationMs = DurationMs::from_secs(10);
+/// How long a stopping leader tries to transfer leadership.
+const HANDOVER_ON_STOP: DurationMs = DurationMs::from_secs(1);
 /// How often a member checks whether it should give up leadership.
 const FITNESS_LOOK: Duration = Duration::from_millis(50);
 /// How long an unfit leader waits after no voter took over.
@@ -131,7 +135,7 @@ impl Start {
             () = self.follow_authority(raft.clone()) => true,
         };
         if leaves && !by_itself && log.fenced().is_none() {
-            let wait = Duration::from(limits::HANDOVER_ON_STOP);
+            let wait = Duration::from(HANDOVER_ON_STOP);
             let _not_in_time = tokio::time::timeout(wait, leave(&raft, &gate)).await;
         }
         let ended = raft.shutdown().await;
@@ -411,7 +415,7 @@ impl FitnessMonitor {
         let (mut reported, mut tried) = (Unfit::default(), Instant::now());
         loop {
             tokio::time::sleep(FITNESS_LOOK).await;
-            if tried.elapsed() > limits::DISK_TRIED.into() && !is_alone(&self.raft) {
+            if tried.elapsed() > DISK_TRIED.into() && !is_alone(&self.raft) {
                 tried = Instant::now();
                 self.log.probe();
             }

@@ -18,6 +18,7 @@
 //! the target never wins.
 
 use super::{
+    EPOCH_REASON,
     health::Unfit,
     log::{ClusterLog, LOOK, lock},
     promotion::Position,
@@ -63,8 +64,8 @@ pub enum HandOverError {
     /// Another transfer is running.
     #[error("another leadership transfer is running")]
     Running,
-    /// The reason is longer than [`limits::EPOCH_REASON`].
-    #[error("reason too long: {bytes} bytes (maximum {})", limits::EPOCH_REASON)]
+    /// The reason is longer than [`EPOCH_REASON`].
+    #[error("reason too long: {bytes} bytes (maximum {})", EPOCH_REASON)]
     Reason {
         /// Its size.
         bytes: usize,
@@ -157,7 +158,7 @@ impl ClusterLog {
     ) -> Result<HandedOver, HandOverError> {
         let deadline = Instant::now() + timeout;
         let held = self.held(in_flight).ok_or(HandOverError::NotPrimary)?;
-        if why.len() > limits::EPOCH_REASON {
+        if why.len() > EPOCH_REASON {
             return Err(HandOverError::Reason { bytes: why.len() });
         }
         let status = self.status();

@@ -1,6 +1,7 @@
 //! A member of a cluster: opens its log, starts consensus, and implements [`Log`].
 
 use super::{
+    EPOCH_REASON,
     consensus::Start,
     health::Monitor,
     members::alone,
@@ -18,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use holdfast_rt::{Disk, Failpoint, Spawner};
-use holdfast_types::{ByteSize, Epoch, EventId, Index, NodeId, Term, limits};
+use holdfast_types::{ByteSize, DurationMs, Epoch, EventId, Index, NodeId, Term, limits};
 use openraft::{
     LogId, Membership, Raft,
     async_runtime::watch::WatchReceiver as _,
@@ -36,6 +37,10 @@ use tokio::{
     time::Instant,
 };
 
+/// The default bytes per second that a leader sends to each member that catches up.
+const CATCH_UP: ByteSize = ByteSize::from_mib(32);
+/// How long the target of a handover remembers its reason.
+const HANDOVER_REMEMBERED: DurationMs = DurationMs::from_secs(5);
 /// The reason stored in an epoch that no operator asked for.
 pub(super) const BY_ITSELF: &[u8] = b"elected";
 
@@ -86,7 +91,7 @@ impl Default for Options {
             wal: crate::wal::Options::default(),
             random: Arc::new(holdfast_rt::OsRandom),
             clock: Arc::new(holdfast_rt::SystemClock),
-            catch_up: limits::CATCH_UP,
+            catch_up: CATCH_UP,
         }
     }
 }
@@ -435,9 +440,9 @@ impl ClusterLog {
     }
 
     /// Sets the reason for the next epoch that this node opens before `until`, truncated to
-    /// [`limits::EPOCH_REASON`].
+    /// [`EPOCH_REASON`].
     pub(super) fn set_reason(&self, why: &[u8], until: Instant) {
-        let why = &why[..why.len().min(limits::EPOCH_REASON)];
+        let why = &why[..why.len().min(EPOCH_REASON)];
         *lock(&self.0.reason) = Some(EpochReason { why: why.to_vec(), until, sender: None });
     }
 
@@ -447,11 +452,11 @@ impl ClusterLog {
 
     /// Remembers that another node is about to transfer leadership to this one, and why.
     fn expect(&self, from: NodeId, why: Vec<u8>) -> Result<(), String> {
-        if why.len() > limits::EPOCH_REASON {
-            return Err(format!("reason too long: {} bytes (maximum {})", why.len(), limits::EPOCH_REASON));
+        if why.len() > EPOCH_REASON {
+            return Err(format!("reason too long: {} bytes (maximum {})", why.len(), EPOCH_REASON));
         }
         self.may_sequence()?;
-        let until = Instant::now() + Duration::from(limits::HANDOVER_REMEMBERED);
+        let until = Instant::now() + Duration::from(HANDOVER_REMEMBERED);
         *lock(&self.0.reason) = Some(EpochReason { why, until, sender: Some(from) });
         Ok(())
     }

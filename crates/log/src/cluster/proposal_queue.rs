@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The cost of an entry hardly depends on its number of events. So appends that wait while
-//! [`limits::ENTRIES_IN_FLIGHT`] entries are in flight share the next entry. The entry is proposed on the head of its first
+//! [`ENTRIES_IN_FLIGHT`] entries are in flight share the next entry. The entry is proposed on the head of its first
 //! append, and takes effect as a whole or not at all.
 //!
 //! `core::group_commit` of the server also batches, but earlier: it collects commands so that they are decided
@@ -41,6 +41,9 @@ use std::{
     collections::VecDeque,
     sync::{Arc, Mutex, Weak},
 };
+
+/// Entries in consensus and not yet settled; batches that arrive meanwhile share the next entry.
+const ENTRIES_IN_FLIGHT: usize = 4;
 
 /// The appends that wait or are in flight, and the authority under which they may be proposed.
 #[derive(Debug, Default)]
@@ -173,7 +176,7 @@ impl ProposalQueue {
         // While an entry is in flight, wait for as many appends as the last one had: a sync takes
         // about as long for one append as for all of them.
         let has_company = self.entries == 0 || self.queue.len() >= self.answered;
-        if self.entries >= limits::ENTRIES_IN_FLIGHT || self.queue.is_empty() || !has_company {
+        if self.entries >= ENTRIES_IN_FLIGHT || self.queue.is_empty() || !has_company {
             return None;
         }
         let (mut events, mut parts) = (Vec::new(), Vec::new());
@@ -342,7 +345,7 @@ mod tests {
         assert_eq!(gate.next().expect("there is room").parts.len(), 1, "both are more than an entry takes");
         assert_eq!(gate.next().expect("there is room").parts.len(), 1);
         let _six = take(&mut gate, 16, &[1]).expect("is taken");
-        assert!(gate.next().is_none(), "{} entries are under way", limits::ENTRIES_IN_FLIGHT);
+        assert!(gate.next().is_none(), "{} entries are under way", ENTRIES_IN_FLIGHT);
         assert_eq!(gate.in_flight, 6);
     }
 

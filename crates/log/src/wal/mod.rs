@@ -74,3 +74,8 @@ pub use replica::{Committed, RawEntry, check as check_entry, epoch_payload, read
 pub use store::Store;
 pub use truncated::{TruncatedEntries, aside};
 pub use writer::{Fatal, Synced};
+
+/// The maximum bytes of events in one read of the log, to bound the reader's memory. At least one event is returned.
+pub const READ_BYTES: usize = 8 << 20;
+/// Files of truncated entries that are kept; beyond that only the oldest remain.
+pub const ASIDE_FILES: usize = 64;

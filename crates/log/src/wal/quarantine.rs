@@ -1,13 +1,14 @@
 //! Copies of damaged files, saved for analysis before the files are replaced.
 //!
 //! Each copy is named after the file and its checksum, so saving it again changes nothing. Nothing reads or
-//! removes the copies. At most [`limits::QUARANTINE_FILES`] are saved; after that no more repairs are made.
+//! removes the copies. At most [`QUARANTINE_FILES`] are saved; after that no more repairs are made.
 
 use super::archive;
 use holdfast_rt::{Disk, DiskError, if_exists};
-use holdfast_types::limits;
 use std::path::{Path, PathBuf};
 
+/// Damaged files of a log that are kept; past that nothing is repaired.
+pub(super) const QUARANTINE_FILES: usize = 32;
 const QUARANTINE: &str = "quarantine";
 /// Contains the name of an archived segment that a read found damaged.
 const SUSPECT: &str = "suspect";
@@ -26,7 +27,7 @@ pub fn quarantined(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, DiskErro
 
 /// Whether another file can be saved.
 pub(super) fn has_room(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
-    Ok(quarantined(disk, dir)?.len() < limits::QUARANTINE_FILES)
+    Ok(quarantined(disk, dir)?.len() < QUARANTINE_FILES)
 }
 
 /// Saves a copy of a file durably and returns its path; none if the file is missing.

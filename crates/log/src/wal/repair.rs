@@ -33,10 +33,10 @@ use super::{
     read::{self, Source},
     recover::{self, OpenError},
 };
-use crate::Head;
+use crate::{Head, wal::quarantine::QUARANTINE_FILES};
 use bytes::Bytes;
 use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Failpoint, if_exists};
-use holdfast_types::{Index, NodeId, limits};
+use holdfast_types::{Index, NodeId};
 use serde::{Deserialize, Serialize};
 use std::{
     path::{Path, PathBuf},
@@ -71,7 +71,7 @@ pub enum RepairError {
     /// The quarantine is full, and damaged files are never deleted.
     #[error(
         "{} damaged files are kept in {} already, so no more is repaired; look at the disk of this machine, \
-         move them away, and start again", limits::QUARANTINE_FILES, dir.join("quarantine").display()
+         move them away, and start again", QUARANTINE_FILES, dir.join("quarantine").display()
     )]
     Quarantine {
         /// The log directory.

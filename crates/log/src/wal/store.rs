@@ -4,6 +4,7 @@
 //! offset, and read without the lock, because committed entries do not change.
 
 use super::{
+    READ_BYTES,
     archive::{self, Archived},
     format::SEGMENT_HEADER,
     frame::Check,
@@ -14,7 +15,7 @@ use super::{
 use crate::{Head, ReadError, Record, traits::one_read};
 use bytes::Bytes;
 use holdfast_rt::{Disk, DiskFile};
-use holdfast_types::{EventId, Index, limits};
+use holdfast_types::{EventId, Index};
 use std::{
     collections::VecDeque,
     path::{Path, PathBuf},
@@ -228,7 +229,7 @@ impl Store {
         let mut records = Vec::new();
         let mut bytes = 0;
         let mut cursor = after;
-        while records.len() < max && bytes < limits::READ_BYTES {
+        while records.len() < max && bytes < READ_BYTES {
             let more = self.read_some(cursor, max - records.len())?;
             let Some(last) = more.last() else { break };
             cursor = last.id;
@@ -305,10 +306,7 @@ fn collect(
         |offset, why: &str| ReadError::Damaged { path: path.to_path_buf(), offset, why: why.into() };
     let mut records: Vec<Record> = Vec::new();
     let mut bytes = 0;
-    while records.len() < max
-        && bytes < limits::READ_BYTES
-        && records.last().is_none_or(|last| last.id < until)
-    {
+    while records.len() < max && bytes < READ_BYTES && records.last().is_none_or(|last| last.id < until) {
         let (offset, frame) = match reader.next().map_err(ReadError::Disk)? {
             Step::Frame(offset, frame) => (offset, frame),
             Step::End(offset) if records.is_empty() => {

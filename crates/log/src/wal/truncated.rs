@@ -1,17 +1,18 @@
 //! Entries that were truncated because the cluster never committed them, saved for analysis.
 //!
 //! Each file is a normal segment under `aside/`, named after its first and last entry and a number. Nothing
-//! reads them automatically. At most [`limits::ASIDE_FILES`] are saved; after that new ones are discarded,
+//! reads them automatically. At most [`ASIDE_FILES`] are saved; after that new ones are discarded,
 //! with an error in the log.
 
 use super::{
+    ASIDE_FILES,
     format::{SEGMENT_HEADER, SegmentHeader, UNFINISHED},
     frame,
     store::Store,
 };
 use crate::{Head, Kind, ReadError};
 use holdfast_rt::{Disk, DiskError, if_exists};
-use holdfast_types::{Index, limits};
+use holdfast_types::Index;
 use std::path::{Path, PathBuf};
 
 const ASIDE: &str = "aside";
@@ -79,11 +80,11 @@ pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
         return Ok(());
     }
     let mut kept = store.truncated_entries();
-    if kept.len() >= limits::ASIDE_FILES {
+    if kept.len() >= ASIDE_FILES {
         tracing::error!(
             first = last.get() + 1,
             last = tail.get(),
-            most = limits::ASIDE_FILES,
+            most = ASIDE_FILES,
             "entries that were never committed are cut and not kept aside: there are too many already"
         );
         return Ok(());

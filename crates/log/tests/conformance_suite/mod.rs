@@ -199,7 +199,7 @@ pub fn reads_large_histories(log: &dyn Log) {
 
 /// A read gives no more than its reader has room for, and the next event however large it is.
 pub fn bounds_what_one_read_gives(log: &dyn Log) {
-    let (small, large) = (limits::READ_BYTES / 4, limits::READ_BYTES + 1);
+    let (small, large) = (holdfast_log::READ_BYTES / 4, holdfast_log::READ_BYTES + 1);
     let sizes = [small, small, small, small, small, large, small];
     for (place, size) in sizes.iter().enumerate() {
         append(log, place as u64, Batch::new(vec![Bytes::from(vec![place as u8; *size])]));

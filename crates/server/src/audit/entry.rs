@@ -5,10 +5,12 @@
 //! so that readers need not encode JSON like the writer.
 
 use holdfast_api::{AuditConfirmation, AuditMore, AuditRequest, AuditRow, AuditType, Code, Outcome};
-use holdfast_types::{Epoch, EventId, NodeId, Timestamp, hex, limits};
+use holdfast_types::{Epoch, EventId, NodeId, Timestamp, hex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+/// One text in a line of the journal; a longer one is cut, and says so.
+pub(super) const JOURNAL_TEXT: usize = 4 << 10;
 /// The version of the format.
 pub(super) const VERSION: u32 = 2;
 
@@ -272,9 +274,9 @@ fn chained(version: u32, before: [u8; 32], bare: &str) -> [u8; 32] {
 }
 
 pub(super) fn bounded(mut text: String) -> String {
-    if text.len() > limits::JOURNAL_TEXT {
+    if text.len() > JOURNAL_TEXT {
         let whole = text.len();
-        let cut = (0..=limits::JOURNAL_TEXT).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+        let cut = (0..=JOURNAL_TEXT).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(cut);
         text.push_str(&format!("… ({whole} bytes)"));
     }

@@ -1,8 +1,12 @@
 //! Flood protection: only a limited number of attempts per source and time window is written; the rest is counted.
 
+use super::{FLOOD_LINES, FLOOD_WINDOW};
 use holdfast_api::AuditMore;
-use holdfast_types::{Timestamp, limits};
+use holdfast_types::Timestamp;
 use std::collections::BTreeMap;
+
+/// Sources counted separately in a window; all others are counted together.
+const FLOOD_SOURCES: usize = 1024;
 
 /// What to do with an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,10 +35,10 @@ impl Floods {
     /// Counts an attempt of a source.
     pub(super) fn count(&mut self, source: &str, at: Timestamp) -> Verdict {
         let is_new = !self.0.contains_key(source);
-        let source = if is_new && self.0.len() >= limits::FLOOD_SOURCES { OTHERS } else { source };
+        let source = if is_new && self.0.len() >= FLOOD_SOURCES { OTHERS } else { source };
         let window = self.0.entry(source.to_owned());
         let window = window.or_insert_with(|| Window { opened: at, written: 0, more: None });
-        if window.written < limits::FLOOD_LINES {
+        if window.written < FLOOD_LINES {
             window.written += 1;
             return Verdict::Written;
         }
@@ -46,7 +50,7 @@ impl Floods {
     /// Closes the windows that are over, or all; returns what each counted.
     pub(super) fn close(&mut self, now: Option<Timestamp>) -> Vec<(String, AuditMore)> {
         let is_over = |window: &Window| match now {
-            Some(now) => now.since(window.opened) >= limits::FLOOD_WINDOW || now < window.opened,
+            Some(now) => now.since(window.opened) >= FLOOD_WINDOW || now < window.opened,
             None => true,
         };
         let over: Vec<String> =
@@ -85,7 +89,7 @@ mod tests {
         for nth in 0..1254 {
             written += u64::from(floods.count("10.0.0.1", at(10 + nth / 100)) == Verdict::Written);
         }
-        assert_eq!(written, limits::FLOOD_LINES);
+        assert_eq!(written, FLOOD_LINES);
         assert_eq!(floods.count("10.0.0.2", at(11)), Verdict::Written, "another source has its own window");
         assert_eq!(floods.close(Some(at(69))), []);
         let more = AuditMore { count: 1234, from: at(10), until: at(22) };
@@ -97,12 +101,12 @@ mod tests {
     #[test]
     fn sources_are_bounded_too() {
         let mut floods = Floods::default();
-        for nth in 0..2 * limits::FLOOD_SOURCES {
+        for nth in 0..2 * FLOOD_SOURCES {
             floods.count(&format!("source {nth}"), Timestamp::ZERO);
         }
-        assert_eq!(floods.0.len(), limits::FLOOD_SOURCES + 1);
+        assert_eq!(floods.0.len(), FLOOD_SOURCES + 1);
         let counted: u64 = floods.close(None).iter().map(|(_, more)| more.count).sum();
-        assert_eq!(counted, limits::FLOOD_SOURCES as u64 - limits::FLOOD_LINES);
+        assert_eq!(counted, FLOOD_SOURCES as u64 - FLOOD_LINES);
     }
 
     #[test]

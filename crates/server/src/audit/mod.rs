@@ -16,6 +16,7 @@
 //! [`entry`] defines the lines, [`journal`] the files, [`segments`] reads them, [`recovery`] restores missing files
 //! with the help of [`head`], [`recorder`] writes entries, [`flood`] limits them, and [`reading`] answers queries.
 
+use holdfast_types::DurationMs;
 mod entry;
 mod flood;
 mod head;
@@ -40,3 +41,12 @@ pub(crate) use self::{
     redact::{request, scrubbed},
 };
 pub use holdfast_api::AuditType as Ended;
+
+/// Attempts queued for the journal; further ones are counted as lost, and the count is recorded.
+pub(crate) const AUDIT_QUEUE: usize = 1024;
+/// The window in which a source's denials are counted.
+pub const FLOOD_WINDOW: DurationMs = DurationMs::from_secs(60);
+/// Denials of one source that are written one by one in a window; the rest is counted.
+pub const FLOOD_LINES: u64 = 20;
+/// Tokens on one server; past that the oldest of the user with the most makes room.
+pub(crate) const CONFIRMATIONS: usize = 256;

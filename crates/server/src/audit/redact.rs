@@ -3,9 +3,11 @@
 //! Values that look like secrets are replaced by `[redacted]`. A body that is not JSON is not recorded at all.
 
 use holdfast_api::AuditRequest;
-use holdfast_types::{RequestId, limits};
+use holdfast_types::RequestId;
 use serde_json::Value;
 
+/// The body of a request in a line of the journal, as JSON; a longer one is cut, and says so.
+const JOURNAL_BODY: usize = 4 << 10;
 /// Replaces a secret.
 const REDACTED: &str = "[redacted]";
 
@@ -47,10 +49,10 @@ pub(crate) fn request(
         Ok(mut value) => {
             hide(&mut value, false, &mut found);
             let text = value.to_string();
-            if text.len() <= limits::JOURNAL_BODY {
+            if text.len() <= JOURNAL_BODY {
                 request.body = Some(value);
             } else {
-                let cut = (0..=limits::JOURNAL_BODY).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+                let cut = (0..=JOURNAL_BODY).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
                 request.cut = Some(format!("the first {cut} of {} bytes are kept", text.len()));
                 request.body = Some(Value::String(text[..cut].to_owned()));
             }
@@ -197,9 +199,9 @@ mod tests {
 
     #[test]
     fn a_long_body_is_cut_and_says_so() {
-        let (request, _) = of(&json!({ "text": "ü".repeat(limits::JOURNAL_BODY) }));
+        let (request, _) = of(&json!({ "text": "ü".repeat(JOURNAL_BODY) }));
         let text = request.body.as_ref().and_then(Value::as_str).expect("text");
-        assert!(text.len() <= limits::JOURNAL_BODY && text.starts_with("{\"text\":\"ü"), "{}", text.len());
+        assert!(text.len() <= JOURNAL_BODY && text.starts_with("{\"text\":\"ü"), "{}", text.len());
         assert!(request.cut.expect("said").contains("of 8203 bytes are kept"));
         let (unread, _) = super::request(None, "POST", "/v1/x", b"", false);
         assert_eq!(unread.cut.as_deref(), Some("the body was not read"));

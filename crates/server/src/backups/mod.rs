@@ -20,7 +20,7 @@ mod drill;
 mod scheduler;
 mod worker;
 
-use crate::core::Core;
+use crate::{backups::scheduler::BACKUP_AGAIN_MAX, core::Core};
 use holdfast_backup::{Key, OpenStoreError, Store};
 use holdfast_domain::BackupStep;
 use holdfast_log::Log;
@@ -32,6 +32,9 @@ use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf, sync::Arc};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 use worker::Worker;
+
+/// The minimum backup interval.
+const BACKUP_EVERY_MIN: DurationMs = DurationMs::from_secs(1);
 
 /// The backup settings of a server.
 #[derive(Clone, Debug)]
@@ -67,7 +70,7 @@ pub enum SettingsError {
         length: usize,
     },
     /// An interval is too short.
-    #[error("{what} every {given} is too often (minimum {})", limits::BACKUP_EVERY_MIN)]
+    #[error("{what} every {given} is too often (minimum {})", BACKUP_EVERY_MIN)]
     Often {
         /// The action.
         what: &'static str,
@@ -92,7 +95,7 @@ impl Settings {
         }
         let often = [("a backup", Some(self.every)), ("archiving", self.archive), ("a drill", self.drill)];
         for (what, given) in often {
-            if let Some(given) = given.filter(|given| *given < limits::BACKUP_EVERY_MIN) {
+            if let Some(given) = given.filter(|given| *given < BACKUP_EVERY_MIN) {
                 return Err(SettingsError::Often { what, given });
             }
         }
@@ -181,7 +184,7 @@ impl Backups {
             };
             tracing::error!(%why, "the backup task has stopped; it restarts in a while");
             self.failed(BackupStep::Backup, &why, core.now());
-            let wait = tokio::time::sleep(limits::BACKUP_AGAIN_MAX.into());
+            let wait = tokio::time::sleep(BACKUP_AGAIN_MAX.into());
             if stop.run_until_cancelled(wait).await.is_none() {
                 return;
             }

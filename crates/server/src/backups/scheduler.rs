@@ -12,6 +12,9 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+/// The longest such wait.
+pub(super) const BACKUP_AGAIN_MAX: DurationMs = DurationMs::from_secs(300);
+
 /// The pause after a failed step.
 #[derive(Clone, Copy, Debug, Default)]
 struct Retry {
@@ -25,7 +28,7 @@ impl Retry {
             true => Self::default(),
             false => {
                 let tries = self.tries.saturating_add(1);
-                Self { tries, until: now.plus(backoff(tries, limits::BACKUP_AGAIN_MAX)) }
+                Self { tries, until: now.plus(backoff(tries, BACKUP_AGAIN_MAX)) }
             }
         };
     }
@@ -59,7 +62,7 @@ impl Worker {
             let backup = if asked { backup_rest.until } else { backup.max(backup_rest.until) };
             let drill = drill.map(|at| at.max(drill_rest.until)).filter(|at| *at < backup);
             // A time that was recorded while the log's clock was ahead must not delay the next backup for long.
-            let most = settings.every.max(limits::BACKUP_AGAIN_MAX);
+            let most = settings.every.max(BACKUP_AGAIN_MAX);
             let wait = drill.unwrap_or(backup).since(self.core.now()).min(most);
             let now = tokio::select! {
                 biased;
@@ -181,6 +184,7 @@ impl Worker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backups::worker::BACKUP_AGAIN_MIN;
     use holdfast_domain::state::{BackupDrilled, BackupMade};
     use holdfast_types::EventId;
 
@@ -205,9 +209,9 @@ mod tests {
     fn a_step_that_fails_rests_longer_each_time() {
         let (mut rest, now) = (Retry::default(), Timestamp::from_ms(1000));
         rest.after(false, now);
-        assert_eq!(rest.until, now.plus(limits::BACKUP_AGAIN_MIN));
+        assert_eq!(rest.until, now.plus(BACKUP_AGAIN_MIN));
         rest.after(false, now);
-        assert!(rest.until > now.plus(limits::BACKUP_AGAIN_MIN));
+        assert!(rest.until > now.plus(BACKUP_AGAIN_MIN));
         rest.after(true, now);
         assert_eq!(rest.until, Timestamp::ZERO);
     }

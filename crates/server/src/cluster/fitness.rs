@@ -4,6 +4,7 @@ use super::{
     Cluster, Leader,
     rpc_messages::{RpcRequest, RpcResponse},
 };
+use super::{HANDOVER, PEER_CURRENT};
 use crate::core::Core;
 use holdfast_log::{
     Log as _,
@@ -41,7 +42,7 @@ impl Cluster {
         let hangs = match node == status.own {
             true => log.unfit().has(Unfit::DISK),
             false => log.peer_health().get(&node).is_some_and(|checked| {
-                checked.asked.elapsed() < Duration::from(limits::PEER_CURRENT)
+                checked.asked.elapsed() < Duration::from(PEER_CURRENT)
                     && checked.health.unfit.has(Unfit::DISK)
             }),
         };
@@ -59,7 +60,7 @@ impl Cluster {
         to: NodeId,
         why: Vec<u8>,
     ) -> Result<HandedOver, TransportError> {
-        let (ask, timeout) = (RpcRequest::HandOver { to, why }, Duration::from(limits::HANDOVER));
+        let (ask, timeout) = (RpcRequest::HandOver { to, why }, Duration::from(HANDOVER));
         match self.call(leader.node, &leader.member, &ask, timeout + timeout / 2).await? {
             RpcResponse::HandedOver { epoch, gap_ms } => {
                 Ok(HandedOver { epoch, gap: Duration::from_millis(gap_ms) })

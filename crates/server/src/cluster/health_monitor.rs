@@ -1,9 +1,9 @@
 //! Logs changes in the cluster's health, one line each. The consensus library's own log has a line for every failed
 //! heartbeat and is not used.
 
-use super::Cluster;
+use super::{Cluster, PEER_CURRENT};
 use holdfast_log::cluster::Status;
-use holdfast_types::{NodeId, limits};
+use holdfast_types::NodeId;
 use std::{collections::BTreeSet, time::Duration};
 use tokio_util::sync::CancellationToken;
 
@@ -41,7 +41,7 @@ impl Cluster {
     pub(crate) async fn monitor_health(self, shutdown: CancellationToken) {
         let mut monitor = Monitor::default();
         // No peer has been heard from right after a start.
-        let mut interval = Duration::from(limits::PEER_CURRENT);
+        let mut interval = Duration::from(PEER_CURRENT);
         while shutdown.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
             interval = INTERVAL;
             let status = self.log().status();
@@ -82,7 +82,7 @@ impl Monitor {
 /// The leader, if it was heard here or a majority answered it lately.
 fn heard_leader(status: &Status) -> Option<NodeId> {
     let is_alone = status.voters.iter().eq([&status.own]);
-    let is_heard = status.heard.is_some_and(|heard| heard < Duration::from(limits::PEER_CURRENT));
+    let is_heard = status.heard.is_some_and(|heard| heard < Duration::from(PEER_CURRENT));
     status.leader.filter(|_| is_alone || is_heard)
 }
 
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_majority_that_is_lost_and_found_is_told_of_once_each() {
-        let (now, long_ago) = (Duration::ZERO, Duration::from(limits::PEER_CURRENT));
+        let (now, long_ago) = (Duration::ZERO, Duration::from(PEER_CURRENT));
         let mut standing = Monitor::default();
         assert_eq!(standing.check(&leads(now)), [HealthChange::Leads(Some(id(1)))]);
         assert_eq!(standing.check(&leads(now)), []);

@@ -4,7 +4,7 @@
 //! it one change at a time: a member is added as a learner, becomes a voter when it has nearly caught up, and is
 //! removed when the log says so. A change that was interrupted is continued by the next leader.
 
-use super::{Cluster, RpcRequest};
+use super::{Cluster, PEER_REPORT, RpcRequest};
 use crate::{
     core::{Answer, Core},
     peer::host_of,
@@ -13,13 +13,15 @@ use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, state::MemberState as Declared,
 };
 use holdfast_log::cluster::{ClusterLog, Member, Status};
-use holdfast_types::{HostName, Index, NodeId, limits};
+use holdfast_types::{DurationMs, HostName, Index, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
 
+/// How long a membership change may take before it is checked again.
+const MEMBERS_WAIT: DurationMs = DurationMs::from_secs(10);
 /// Maximum time between two passes.
 const TICK: Duration = Duration::from_millis(500);
 /// The reason that is stored in the new epoch when a removed leader hands over.
@@ -215,7 +217,7 @@ fn next_change(
 
 /// Makes one change; returns whether it worked.
 async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
-    let timeout = Duration::from(limits::MEMBERS_WAIT);
+    let timeout = Duration::from(MEMBERS_WAIT);
     let made = async {
         let changed = match change {
             Change::Add(node, member) => log.add_learner(*node, member.clone(), timeout).await.map(drop),
@@ -247,7 +249,7 @@ async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
 /// Sends this member's new address to all members until consensus has it: a leader cannot reach a member at its old
 /// address. Forwards the new addresses of others to the leader.
 async fn announce_address(cluster: &Cluster) {
-    let (own, timeout) = (cluster.node_id(), Duration::from(limits::PEER_REPORT));
+    let (own, timeout) = (cluster.node_id(), Duration::from(PEER_REPORT));
     let (status, leader) = (cluster.log().status(), cluster.leader());
     let mut messages = Vec::new();
     for (node, member) in cluster.new_addresses() {

@@ -4,8 +4,10 @@ use super::{
     Cluster,
     rpc_messages::{Forwarded, HttpRequest, HttpResponse, RpcRequest, RpcResponse},
 };
+use super::{HANDOVER, PEER_MESSAGE};
 use crate::{
     audit::JournalRequest,
+    peer::PEER_JOIN,
     peer::{AdmissionError, Membership, RequestHandler},
 };
 use axum::{
@@ -16,7 +18,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::TransportError;
-use holdfast_types::{NodeId, limits};
+use holdfast_types::NodeId;
 use std::time::Duration;
 use tower::ServiceExt;
 
@@ -73,15 +75,11 @@ impl Cluster {
             }
             RpcRequest::Repair(question) => self.answer_repair(question).await.map(RpcResponse::Repair),
             RpcRequest::Journal(rpc) => self.answer_journal(rpc).await.map(RpcResponse::Journal),
-            RpcRequest::HandOver { to, why } => {
-                match self.log().hand_over(to, &why, limits::HANDOVER.into()).await {
-                    Ok(handed) => {
-                        Ok(RpcResponse::HandedOver { epoch: handed.epoch, gap_ms: in_ms(handed.gap) })
-                    }
-                    Err(error) if error.is_unknown() => Ok(RpcResponse::Unclear(error.to_string())),
-                    Err(error) => Err(error.to_string()),
-                }
-            }
+            RpcRequest::HandOver { to, why } => match self.log().hand_over(to, &why, HANDOVER.into()).await {
+                Ok(handed) => Ok(RpcResponse::HandedOver { epoch: handed.epoch, gap_ms: in_ms(handed.gap) }),
+                Err(error) if error.is_unknown() => Ok(RpcResponse::Unclear(error.to_string())),
+                Err(error) => Err(error.to_string()),
+            },
         }
     }
 
@@ -95,7 +93,7 @@ impl Cluster {
             return Err(AdmissionError::Refused(why.to_owned()));
         };
         let rpc = RpcRequest::Admit(join.to_vec());
-        match self.call(leader.node, &leader.member, &rpc, limits::PEER_JOIN.into()).await {
+        match self.call(leader.node, &leader.member, &rpc, PEER_JOIN.into()).await {
             Ok(RpcResponse::Admitted(admission)) => Ok(admission.into()),
             Ok(RpcResponse::Unclear(why)) => Err(AdmissionError::Unclear(why)),
             Ok(other) => {
@@ -154,7 +152,7 @@ fn in_ms(span: Duration) -> u64 {
 async fn convert_response(response: Response, reads: bool) -> Result<RpcResponse, String> {
     let (parts, body) = response.into_parts();
     // Streams are never forwarded, so a body without an end is a bug.
-    let body = tokio::time::timeout(BODY_WAIT, to_bytes(body, limits::PEER_MESSAGE / 2)).await;
+    let body = tokio::time::timeout(BODY_WAIT, to_bytes(body, PEER_MESSAGE / 2)).await;
     let body = match body {
         Ok(Ok(body)) => body,
         Ok(Err(error)) if reads => return Err(format!("the response cannot be forwarded: {error}")),
@@ -231,7 +229,7 @@ mod tests {
     async fn what_ran_and_cannot_be_told_is_in_doubt_unless_it_only_read() {
         let small = convert_response(Response::new(Body::from("done")), false).await;
         assert!(matches!(small, Ok(RpcResponse::Http(HttpResponse { status: 200, .. }))), "{small:?}");
-        let large = || Response::new(Body::from(vec![b'x'; limits::PEER_MESSAGE / 2 + 1]));
+        let large = || Response::new(Body::from(vec![b'x'; PEER_MESSAGE / 2 + 1]));
         let write = convert_response(large(), false).await;
         assert!(matches!(write, Ok(RpcResponse::Unclear(_))), "{write:?}");
         let read = convert_response(large(), true).await;

@@ -38,7 +38,7 @@ use holdfast_domain::{
 };
 use holdfast_log::{AppendError, Authority, Log};
 use holdfast_rt::Failpoint;
-use holdfast_types::{EventId, NodeId, RequestId, Timestamp, history::Held, limits};
+use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, history::Held, limits};
 use metrics::Metrics;
 use parking_lot::{Mutex, RwLock};
 use sequencer::{Decided, Proposal, Sequencer};
@@ -53,6 +53,18 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use views::RecentBatches;
 
+/// Writes wait this long for a hanging disk; then they are refused.
+const DISK_WAIT: DurationMs = DurationMs::from_secs(5);
+/// How long a stopping server waits for writes in flight.
+const WRITER_DRAIN: DurationMs = DurationMs::from_secs(5);
+/// Commands that may wait for the sequencer; one more is answered *unavailable*.
+pub const COMMAND_QUEUE: usize = 4096;
+/// Commands decided into one batch of the log.
+const BATCH_COMMANDS: usize = 512;
+/// How long clocks must run without a jump before the log's time is set back to them.
+pub const CLOCK_STEADY: DurationMs = DurationMs::from_secs(10);
+/// How long a read waits for an event it asked for.
+const READ_WAIT: DurationMs = DurationMs::from_secs(10);
 /// Minimum number of events between two snapshots. The interval also grows with the number of remembered requests, so
 /// that a busy server does not write snapshots all day.
 const SNAPSHOT_EVERY: u64 = 50_000;
@@ -150,7 +162,7 @@ impl Core {
         replay(log.as_ref(), state.head, head, |envelope| state.apply(envelope))?;
         let mut views = Views::new();
         replay(log.as_ref(), EventId::ZERO, head, |envelope| views.apply(envelope))?;
-        let (queue, waiting) = mpsc::channel(limits::COMMAND_QUEUE);
+        let (queue, waiting) = mpsc::channel(COMMAND_QUEUE);
         let shared = Shared {
             heartbeats: Heartbeats::new(clock.now().max(state.at)),
             cluster_id: OnceLock::new(),
@@ -194,7 +206,7 @@ impl Core {
 
     /// Submits a proposal and keeps `kept` alive until the log has answered, even if the caller is gone.
     pub async fn propose_with(&self, proposal: Proposal, kept: Option<Guard>) -> Answer {
-        if let Some(why) = self.disk_hangs(limits::DISK_WAIT) {
+        if let Some(why) = self.disk_hangs(DISK_WAIT) {
             let answer = Answer::Unavailable { storage_full: false, why };
             self.0.metrics.count_answer(&answer);
             return answer;
@@ -256,7 +268,7 @@ impl Core {
             applied.wait_for(|at| *at >= event).await.is_ok()
                 && viewed.wait_for(|at| *at >= event).await.is_ok()
         };
-        match tokio::time::timeout(limits::READ_WAIT.into(), both).await {
+        match tokio::time::timeout(READ_WAIT.into(), both).await {
             Ok(true) => Ok(()),
             _ => Err(NotVisible { event, at: self.readable() }),
         }
@@ -406,7 +418,7 @@ impl Core {
 
     /// Commands in the queue.
     pub fn queued(&self) -> usize {
-        limits::COMMAND_QUEUE - self.0.queue.capacity()
+        COMMAND_QUEUE - self.0.queue.capacity()
     }
 
     /// Whether the log had no space for the last batch.
@@ -616,7 +628,7 @@ impl Driver {
                     Err(_) if authority.borrow().is_some() => constant = true,
                     Err(_) => stopping = true,
                 },
-                count = self.queue.recv_many(waiting, limits::BATCH_COMMANDS), if lost || open => {
+                count = self.queue.recv_many(waiting, BATCH_COMMANDS), if lost || open => {
                     if count == 0 { return false; }
                 }
                 () = group_commit.timeout(), if open && !waiting.is_empty() => {}
@@ -653,7 +665,7 @@ impl Driver {
                     }
                     self.snapshot();
                 }
-                count = self.queue.recv_many(waiting, limits::BATCH_COMMANDS) => {
+                count = self.queue.recv_many(waiting, BATCH_COMMANDS) => {
                     if count == 0 { return false; }
                 }
                 () = shutdown.cancelled() => return false,
@@ -775,5 +787,5 @@ impl Driver {
 /// Completes when the time for finishing after a shutdown is over.
 async fn drain_timeout(shutdown: &CancellationToken) {
     shutdown.cancelled().await;
-    tokio::time::sleep(limits::WRITER_DRAIN.into()).await;
+    tokio::time::sleep(WRITER_DRAIN.into()).await;
 }

@@ -10,6 +10,7 @@ use super::{
     sequencer::Proposal,
     watchdog::Watchdog,
 };
+use crate::core::watchdog::PLANNER_HANG;
 use futures_util::future::join_all;
 use holdfast_domain::{
     Actor, Alert, Command, InstanceCommand, State,
@@ -18,7 +19,7 @@ use holdfast_domain::{
     state::RouteState,
 };
 use holdfast_rt::Failpoint;
-use holdfast_types::{ChangeId, EnvId, EventId, Timestamp, limits};
+use holdfast_types::{ChangeId, EnvId, EventId, Timestamp};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -151,7 +152,7 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, news: b
             round = returned;
             looked.insert(id, LastPass { at: env.changed, nodes, wake, in_progress });
             propose(core, steps).await;
-        } else if core.now() >= now.plus(limits::PLANNER_HANG) {
+        } else if core.now() >= now.plus(PLANNER_HANG) {
             // The heartbeats of this pass are too old for the other environments.
             return;
         }
@@ -417,7 +418,7 @@ mod tests {
     }
 
     fn releases(core: &Core) -> usize {
-        let events = core.events(EventId::ZERO, limits::PAGE_ROWS).expect("a sound log");
+        let events = core.events(EventId::ZERO, holdfast_types::limits::PAGE_ROWS).expect("a sound log");
         events.iter().filter(|envelope| envelope.event.kind() == "change.published").count()
     }
 

@@ -11,12 +11,15 @@
 //!   answers.
 //! - A batch always fits into the log: the size of one command's events is bounded.
 
-use super::Answer;
+use super::{Answer, BATCH_COMMANDS};
 use holdfast_domain::{
     Actor, Command, Context, Envelope, Event, Handled, Rejection, State, Verdict, codec, handle,
 };
 use holdfast_log::Batch;
 use holdfast_types::{Epoch, EventId, RequestId, Timestamp, limits};
+
+/// The largest encoded event: one that holds all the values a request body can bring, with room for the rest.
+const EVENT_BYTES: usize = (2 << 20) + (64 << 10);
 
 /// A command in the queue.
 #[derive(Clone, Debug)]
@@ -80,7 +83,7 @@ impl Sequencer {
         random: impl Fn() -> u128,
     ) -> Decided {
         let (expected, before) = (self.overlay.head, self.overlay.clone());
-        let proposals = proposals.into_iter().take(limits::BATCH_COMMANDS);
+        let proposals = proposals.into_iter().take(BATCH_COMMANDS);
         let count = proposals.size_hint().0;
         let mut envelopes: Vec<Envelope> = Vec::with_capacity(count);
         let mut encoded = Vec::with_capacity(count);
@@ -143,9 +146,9 @@ impl Sequencer {
             self.overlay.apply(&envelope);
             let stored = codec::encode(&envelope);
             bytes += stored.len();
-            if stored.len() > limits::EVENT_BYTES || bytes > limits::BATCH_BYTES / 2 {
+            if stored.len() > EVENT_BYTES || bytes > limits::BATCH_BYTES / 2 {
                 let what = "bytes of what one command writes".to_owned();
-                return Err(Rejection::TooMany { what, limit: limits::EVENT_BYTES as u64 });
+                return Err(Rejection::TooMany { what, limit: EVENT_BYTES as u64 });
             }
             sealed.push((envelope, stored));
         }
@@ -201,7 +204,7 @@ mod tests {
     #[test]
     fn an_event_that_is_too_large_is_refused_and_leaves_nothing() {
         let mut sequencer = Sequencer::new(State::default(), Epoch::new(1));
-        let large = begin("x".repeat(limits::EVENT_BYTES));
+        let large = begin("x".repeat(EVENT_BYTES));
         let decided = sequencer.decide(&[large, begin("small".into())], Timestamp::from_ms(1), || 7);
         assert!(
             matches!(&decided.answers[0], Answer::Refused { code, event: None, .. } if code == "too_many")

@@ -8,12 +8,15 @@
 //! little ahead, until the clocks catch up. If it is far ahead, a clock was wrong when the newest event was written:
 //! the leader corrects the log's time once the clocks agree and run steadily.
 
-use super::{Core, StartError, replay};
+use super::{CLOCK_STEADY, Core, StartError, replay};
+use crate::http::layers::forwarding::LEADER_WAIT;
 use holdfast_domain::{Actor, ClusterCommand, Command, Event, Spent};
 use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
+/// Request ids with evicted verdicts that a time correction lists; the request horizon rejects any others.
+const SPENT: usize = 50_000;
 /// Interval between checks of the clocks.
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -102,7 +105,7 @@ impl Core {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(limits::LEADER_WAIT.into(), learns).await.is_ok()
+        tokio::time::timeout(LEADER_WAIT.into(), learns).await.is_ok()
     }
 }
 
@@ -135,7 +138,7 @@ pub(crate) async fn watch(core: Core) {
     loop {
         let clocks = core.clocks();
         log_changes(&clocks, &mut logged);
-        let is_unstable = steady.update(clocks.time(), core.steady()) < limits::CLOCK_STEADY;
+        let is_unstable = steady.update(clocks.time(), core.steady()) < CLOCK_STEADY;
         // Members of a release that does not send its clock cannot read the event either.
         let may = clocks.all.agree && !clocks.all.is_off && !clocks.all.is_mixed && core.0.clock.is_set();
         if clocks.log_ahead().is_some() && may && !is_unstable && core.leads() {
@@ -199,7 +202,7 @@ fn forgotten_requests(core: &Core, mut since: Timestamp) -> Result<Spent, StartE
             return;
         }
         ids.insert(*request);
-        if ids.len() > limits::SPENT {
+        if ids.len() > SPENT {
             let oldest: Option<RequestId> = ids.pop_first();
             since = oldest.map_or(since, |oldest| oldest.time().plus(DurationMs::from_ms(1)));
             ids.retain(|id| id.time() >= since);

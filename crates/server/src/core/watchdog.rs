@@ -6,13 +6,17 @@
 
 use super::Core;
 use holdfast_domain::{Actor, Alert, Command, SchedulerCommand, plan::backoff};
-use holdfast_types::limits;
+use holdfast_types::DurationMs;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 use tokio::time::{Instant, timeout};
 
+/// A planner that has not returned after this long hangs.
+pub(super) const PLANNER_HANG: DurationMs = DurationMs::from_secs(10);
+/// Hanging runs of one planner. A thread cannot be killed, so no further run starts until one of them ends.
+const PLANNERS_HANGING: usize = 2;
 /// A planner is waited for in steps of this length, so that a pause of the whole process counts as one step.
 const STEP: Duration = Duration::from_secs(1);
 
@@ -66,7 +70,7 @@ impl Watchdog {
         &self,
         planner: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, String> {
-        if Arc::strong_count(&self.runs) > limits::PLANNERS_HANGING {
+        if Arc::strong_count(&self.runs) > PLANNERS_HANGING {
             return Err("still hangs".to_owned());
         }
         let run = Arc::clone(&self.runs);
@@ -74,13 +78,13 @@ impl Watchdog {
             let _run = run;
             planner()
         });
-        for _ in 0..Duration::from(limits::PLANNER_HANG).as_secs() {
+        for _ in 0..Duration::from(PLANNER_HANG).as_secs() {
             match timeout(STEP, &mut planning).await {
                 Ok(Ok(planned)) => return Ok(planned),
                 Ok(Err(_)) => return Err("panicked".to_owned()),
                 Err(_) => {}
             }
         }
-        Err(format!("hung for {}", limits::PLANNER_HANG))
+        Err(format!("hung for {}", PLANNER_HANG))
     }
 }

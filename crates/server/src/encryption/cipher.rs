@@ -198,7 +198,7 @@ mod tests {
         let home = AssociatedData::Secret { org, env, version: 3, name: &name };
         let sealed = key.seal(&dice, &home, "größer");
         assert_eq!(key.open(&home, &sealed).expect("at home"), "größer");
-        assert_eq!(sealed.as_bytes().len(), "größer".len() + holdfast_types::limits::SECRET_SEAL);
+        assert_eq!(sealed.as_bytes().len(), "größer".len() + holdfast_domain::SECRET_SEAL);
         assert_ne!(sealed, key.seal(&dice, &home, "größer"), "each time with another nonce");
         for moved in [
             AssociatedData::Secret { org: OrgId::from_u128(2), env, version: 3, name: &name },

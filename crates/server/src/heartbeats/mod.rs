@@ -12,6 +12,7 @@ mod tests;
 
 pub use config_clients::{ConfigClients, ReportError};
 
+use crate::resources::ADOPT_NAMED;
 use holdfast_domain::{
     State,
     plan::{NodeStatus, Observed, RoleStatus},
@@ -30,6 +31,19 @@ use std::{
     fmt,
     sync::Arc,
 };
+
+/// Holdfast's own ports that a role of a node reports in its lease.
+const OWN_PORTS: usize = 64;
+/// Clients whose heartbeat a server keeps.
+pub(crate) const CONFIG_CLIENTS: usize = 20_000;
+/// Such clients per token, user or node; a whole fleet may share one token.
+pub(crate) const CONFIG_CLIENTS_OF_ONE: usize = 10_000;
+/// Public addresses of one edge.
+const EDGE_ADDRESSES: usize = 8;
+/// Instances of one node with such lines.
+const NOTED_INSTANCES: usize = 1024;
+/// A leader that has not looked at leases for this long was paused, and could not receive renewals either.
+const LEASE_STALL: DurationMs = DurationMs::from_secs(3);
 
 /// The newest lease of every node and role.
 #[derive(Debug)]
@@ -199,7 +213,7 @@ impl Heartbeats {
         let mut known = self.known.lock();
         let was = known.last_clock.replace((now, steady));
         let jump = was.and_then(|was| ClockJump::between(was, (now, steady)));
-        if was.is_some_and(|(_, before)| steady.since(before) > limits::LEASE_STALL) {
+        if was.is_some_and(|(_, before)| steady.since(before) > LEASE_STALL) {
             known.observed.resumed = now;
         } else if let Some(jump) = jump {
             jump.shift(&mut known.observed.resumed);
@@ -379,13 +393,13 @@ impl Heartbeats {
 fn limit_notes(all: &BTreeMap<InstanceId, Vec<String>>) -> BTreeMap<InstanceId, Vec<String>> {
     let cut = |text: &String| text.chars().take(limits::DETAIL_CHARS).collect();
     let few = |lines: &Vec<String>| lines.iter().take(limits::INSTANCE_NOTES).map(cut).collect();
-    all.iter().take(limits::NOTED_INSTANCES).map(|(id, lines)| (*id, few(lines))).collect()
+    all.iter().take(NOTED_INSTANCES).map(|(id, lines)| (*id, few(lines))).collect()
 }
 
 /// Keeps the usage of the node's own volumes and of the first unknown ones, and limits the texts.
 fn limit_volumes(all: &NodeVolumes, node: NodeId, state: &State) -> NodeVolumes {
     let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
-    let unknown = state.volumes.unknown(node, all).take(limits::ADOPT_NAMED);
+    let unknown = state.volumes.unknown(node, all).take(ADOPT_NAMED);
     let own = state.volumes.on_node(node).map(|(id, _)| id).chain(unknown).filter_map(|id| {
         let usage = all.usage.get(&id)?;
         Some((id, Usage { activity: cut(&usage.activity), ..*usage }))
@@ -399,13 +413,13 @@ fn limit_ports(ports: &Listening) -> Listening {
     let limited = |http: &HttpListeners| HttpListeners {
         plain_error: cut(&http.plain_error),
         certificate_error: cut(&http.certificate_error),
-        public: http.public.iter().copied().take(limits::EDGE_ADDRESSES).collect(),
+        public: http.public.iter().copied().take(EDGE_ADDRESSES).collect(),
         ..*http
     };
     Listening {
         certified: certified.iter().take(limits::NODE_CERTIFICATE_NAMES).cloned().collect(),
         http: http.as_ref().map(limited),
-        own: own.iter().copied().take(limits::OWN_PORTS).collect(),
+        own: own.iter().copied().take(OWN_PORTS).collect(),
         others: others.iter().copied().take(limits::LISTENING_PORTS).collect(),
     }
 }

@@ -5,6 +5,9 @@
 
 use holdfast_types::{DurationMs, NodeId, Timestamp, limits, plan::NodeRole};
 
+/// A server lengthens that interval to this much for each node of its cluster.
+const LEASE_RENEW_PER_NODE: DurationMs = DurationMs::from_ms(10);
+
 /// The time until the next slot of a role; none if the cluster is small, or the lease too short for a longer interval.
 pub(super) fn renew_in(
     nodes: usize,
@@ -14,7 +17,7 @@ pub(super) fn renew_in(
 ) -> Option<DurationMs> {
     let (slot, longest) =
         (limits::LEASE_SLOT.as_ms(), limits::LEASE_RENEW_MAX.as_ms().min(lease.as_ms() / 2));
-    let slots = (limits::LEASE_RENEW_PER_NODE.as_ms() * nodes as u64).min(longest) / slot;
+    let slots = (LEASE_RENEW_PER_NODE.as_ms() * nodes as u64).min(longest) / slot;
     let interval = Some(slots * slot).filter(|interval| *interval > limits::LEASE_RENEW.as_ms())?;
     // The roles of a node take turns, so the node is heard twice as often as each of them.
     let own =

@@ -9,9 +9,14 @@ use axum::{
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use holdfast_api::{Code, Problem, routes::IDEMPOTENCY_KEY};
-use holdfast_types::{ByteSize, RequestId, limits};
+use holdfast_types::{ByteSize, DurationMs, RequestId, limits};
 use serde::de::DeserializeOwned;
 use std::{ops::Index, time::Duration};
+
+/// The timeout for reading a request body.
+const REQUEST_BODY_WAIT: DurationMs = DurationMs::from_secs(30);
+/// How long a server drains an oversized body, so that the client reads the response.
+const REQUEST_DRAIN_WAIT: DurationMs = DurationMs::from_secs(5);
 
 /// Reads the whole body.
 pub(crate) async fn body(headers: &HeaderMap, body: Body) -> Result<Bytes> {
@@ -36,7 +41,7 @@ async fn within(most: ByteSize, headers: &HeaderMap, mut body: Body) -> Result<B
     if announced.is_some_and(|length| length > most.bytes()) {
         return Err(too_large(most, &mut body).await);
     }
-    let wait = limits::REQUEST_BODY_WAIT;
+    let wait = REQUEST_BODY_WAIT;
     let Ok(read) = tokio::time::timeout(wait.into(), take(most, &mut body)).await else {
         return Err(refused(Code::InvalidRequest, format!("the body was not whole within {wait}")));
     };
@@ -73,7 +78,7 @@ async fn too_large(most: ByteSize, body: &mut Body) -> ApiError {
     let mut pieces = std::mem::take(body).into_data_stream();
     let drain = async { while let Some(Ok(_)) = pieces.next().await {} };
     // After that the connection is closed while the client sends.
-    let _drained = tokio::time::timeout(Duration::from(limits::REQUEST_DRAIN_WAIT), drain).await;
+    let _drained = tokio::time::timeout(Duration::from(REQUEST_DRAIN_WAIT), drain).await;
     let detail = format!("the body is larger than {most}");
     refused(Code::BodyTooLarge, detail)
 }

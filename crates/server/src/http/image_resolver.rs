@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use holdfast_api::{Code, Problem};
 use holdfast_oci::{Login, Registries, ResolveError, Standing};
 use holdfast_types::{
-    Digest, OrgId, limits,
+    Digest, DurationMs, OrgId, limits,
     plan::{PinnedImage, registry_of},
     registry::login_name,
 };
@@ -14,6 +14,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
+
+/// How long an image is assumed to exist after a registry confirmed it.
+const IMAGE_SEEN: DurationMs = DurationMs::from_secs(600);
 
 /// A query to a registry or an OCI layout.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,12 +44,12 @@ pub(crate) struct ResolvedImages(Mutex<BTreeMap<ImageQuery, Instant>>);
 impl ResolvedImages {
     fn has(&self, query: &ImageQuery) -> bool {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.get(query).is_some_and(|at| at.elapsed() < Duration::from(limits::IMAGE_SEEN))
+        seen.get(query).is_some_and(|at| at.elapsed() < Duration::from(IMAGE_SEEN))
     }
 
     fn add(&self, query: ImageQuery) {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.retain(|_, at| at.elapsed() < Duration::from(limits::IMAGE_SEEN));
+        seen.retain(|_, at| at.elapsed() < Duration::from(IMAGE_SEEN));
         if seen.len() < limits::REGISTRY_TOKENS {
             seen.insert(query, Instant::now());
         }

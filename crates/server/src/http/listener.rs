@@ -1,13 +1,16 @@
 //! Listens on a port and, on a loopback address, on a Unix socket (see [`holdfast_api::local_socket`]).
 
 use holdfast_api::local_socket::{self, LocalSocket};
-use holdfast_types::limits;
+use holdfast_types::DurationMs;
 use std::{io, net::SocketAddr};
 use tokio::{
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::Mutex,
     time::Instant,
 };
+
+/// The interval at which a server checks that its local socket still exists.
+const LOCAL_SOCKET_LOOK: DurationMs = DurationMs::from_secs(2);
 
 /// A port and its socket, if it has one.
 #[derive(Debug)]
@@ -49,7 +52,7 @@ impl Local {
     }
 
     fn look_after(&mut self) {
-        self.look = Instant::now() + limits::LOCAL_SOCKET_LOOK.into();
+        self.look = Instant::now() + LOCAL_SOCKET_LOOK.into();
         if self.socket.as_ref().is_some_and(|(socket, _)| socket.is_there()) {
             return;
         }

@@ -10,6 +10,9 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
+/// Log requests that one agent may have waiting.
+const ASKS_PER_NODE: usize = 16;
+
 /// Open asks, and connected agents.
 #[derive(Default)]
 pub(crate) struct LogRelay {
@@ -51,7 +54,7 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 impl LogRelay {
     /// Directs the asks for a node to a new stream.
     pub(crate) fn attend(&self, node: NodeId) -> LogRequests {
-        let (wish, wishes) = mpsc::channel(limits::ASKS_PER_NODE);
+        let (wish, wishes) = mpsc::channel(ASKS_PER_NODE);
         lock(&self.agents).insert(node, wish);
         LogRequests(wishes)
     }

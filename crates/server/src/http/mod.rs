@@ -73,8 +73,20 @@ use axum::{Router, http::Extensions};
 use holdfast_api::Fingerprint;
 use holdfast_egress::Policy;
 use holdfast_oci::Registries;
-use holdfast_types::limits;
 use std::sync::Arc;
+
+/// Streams and long polls of people and programs that one server holds open.
+pub const STREAMS: usize = 1024;
+/// Streams and long polls of nodes that one server holds open, besides those of users.
+pub const NODE_STREAMS: usize = 8192;
+/// The sustained request rate of one token or user, per second. Nodes are not limited.
+const REQUESTS_PER_SECOND: u32 = 1_000;
+/// The request burst of one token or user.
+const REQUESTS_BURST: u32 = 4_000;
+/// Watches of configuration that one server holds open, long polls among them.
+const CONFIG_WATCHES: usize = 20_000;
+/// Open polls for overlay plans on one server.
+const OVERLAY_POLLS: usize = 4096;
 
 /// The settings of a router.
 #[derive(Clone)]
@@ -122,12 +134,12 @@ impl Default for Options {
             images: None,
             egress: Policy::default(),
             registries: Policy::default().into(),
-            streams: limits::STREAMS,
+            streams: STREAMS,
             cluster: None,
-            node_streams: limits::NODE_STREAMS,
-            watches: limits::CONFIG_WATCHES,
-            requests_per_second: limits::REQUESTS_PER_SECOND,
-            requests_burst: limits::REQUESTS_BURST,
+            node_streams: NODE_STREAMS,
+            watches: CONFIG_WATCHES,
+            requests_per_second: REQUESTS_PER_SECOND,
+            requests_burst: REQUESTS_BURST,
             audit: Audit::default(),
             pin: None,
             ranges: Default::default(),
@@ -224,7 +236,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         acme: options.acme,
         streams: streams::Slots::new(options.streams),
         node_streams: streams::Slots::new(options.node_streams),
-        overlay_polls: streams::Slots::new(limits::OVERLAY_POLLS),
+        overlay_polls: streams::Slots::new(OVERLAY_POLLS),
         overlay_turn: Default::default(),
         announcements: Default::default(),
         watches: streams::Slots::new(options.watches),

@@ -12,6 +12,18 @@ use holdfast_types::limits;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// The minimum password length, as NIST SP 800-63B (revision 4, 3.1.1.2) requires for a single factor.
+const PASSWORD_SHORTEST: usize = 15;
+/// Memory of one Argon2id in KiB, with [`ARGON2_PASSES`] and one lane: the first choice for servers of the
+/// OWASP Password Storage Cheat Sheet (19 MiB, 2 passes).
+const ARGON2_KIB: u32 = 19 * 1024;
+/// Passes of Argon2id over its memory.
+const ARGON2_PASSES: u32 = 2;
+/// Passwords hashed at once; one less from devices without an earlier login.
+const PASSWORD_HASHERS: usize = 2;
+/// Passwords queued for hashing, and as many again from known devices; further ones are rejected.
+const PASSWORDS_WAITING: usize = 32;
+
 /// Limits the number of passwords that are hashed and that wait. Known users, by a session, a token or a device, have a
 /// queue and a hasher of their own, which a flood of other logins cannot block.
 pub(crate) struct Hashers {
@@ -38,9 +50,9 @@ impl Default for Hashers {
     fn default() -> Self {
         let of = |permits| Arc::new(Semaphore::new(permits));
         Self {
-            all: of(limits::PASSWORD_HASHERS),
-            strangers: of(limits::PASSWORD_HASHERS - 1),
-            places: [of(limits::PASSWORDS_WAITING), of(limits::PASSWORDS_WAITING)],
+            all: of(PASSWORD_HASHERS),
+            strangers: of(PASSWORD_HASHERS - 1),
+            places: [of(PASSWORDS_WAITING), of(PASSWORDS_WAITING)],
         }
     }
 }
@@ -49,7 +61,7 @@ impl Hashers {
     /// Fails if the queue is full.
     pub(crate) fn place(&self, lane: Lane) -> Result<QueueSlot> {
         let full = |_| {
-            let detail = format!("{} passwords wait to be looked at", limits::PASSWORDS_WAITING);
+            let detail = format!("{} passwords wait to be looked at", PASSWORDS_WAITING);
             refused(Code::Unavailable, detail)
         };
         let place = self.places[lane as usize].clone().try_acquire_owned().map_err(full)?;
@@ -86,7 +98,7 @@ impl QueueSlot {
 }
 
 fn argon2() -> Argon2<'static> {
-    let params = Params::new(limits::ARGON2_KIB, limits::ARGON2_PASSES, 1, None);
+    let params = Params::new(ARGON2_KIB, ARGON2_PASSES, 1, None);
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params.expect("the limits are in Argon2's range"))
 }
 
@@ -103,7 +115,7 @@ fn fits(password: &str, hash: &str) -> bool {
 
 /// The dummy hash for unknown names, which costs as much as a real one and has no known password.
 fn dummy_hash() -> String {
-    let (memory, passes) = (limits::ARGON2_KIB, limits::ARGON2_PASSES);
+    let (memory, passes) = (ARGON2_KIB, ARGON2_PASSES);
     format!("$argon2id$v=19$m={memory},t={passes},p=1${}${}", "A".repeat(22), "A".repeat(43))
 }
 
@@ -111,11 +123,11 @@ fn dummy_hash() -> String {
 pub(crate) fn acceptable(password: &Password, name: &str) -> Result<()> {
     let text = password.reveal();
     let chars = text.chars().count();
-    let why = if chars < limits::PASSWORD_SHORTEST {
-        format!("the password has {chars} characters and needs at least {}", limits::PASSWORD_SHORTEST)
+    let why = if chars < PASSWORD_SHORTEST {
+        format!("the password has {chars} characters and needs at least {}", PASSWORD_SHORTEST)
     } else if text.len() > limits::PASSWORD_LONGEST {
         format!("the password has more than {} bytes", limits::PASSWORD_LONGEST)
-    } else if text.to_lowercase().contains(&name.to_lowercase()) && chars < 2 * limits::PASSWORD_SHORTEST {
+    } else if text.to_lowercase().contains(&name.to_lowercase()) && chars < 2 * PASSWORD_SHORTEST {
         "the password contains the user's name".to_owned()
     } else {
         return Ok(());
@@ -145,7 +157,7 @@ mod tests {
     fn a_hash_says_how_it_was_made_and_fits_one_password() {
         let hash = hashed("correct horse battery", [7; 16]);
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
-        assert!(hash.len() <= limits::PASSWORD_HASH);
+        assert!(hash.len() <= holdfast_domain::PASSWORD_HASH);
         assert!(fits("correct horse battery", &hash));
         assert!(!fits("correct horse batterz", &hash));
         assert!(!fits("correct horse battery", "") && !fits("", &dummy_hash()));

@@ -19,7 +19,7 @@ use axum::{
     response::Response,
 };
 use holdfast_api::{Code, Problem};
-use holdfast_types::limits;
+use holdfast_types::{DurationMs, limits};
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -41,6 +41,14 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::ServiceExt;
 
+/// How long a peer may read nothing of what is sent to it before its connection is closed.
+const READER_STALL: DurationMs = DurationMs::from_secs(30);
+/// Connections a server holds open at once, if the process may have as many; more wait in the kernel's queue.
+pub const SERVER_CONNECTIONS: usize = 24_576;
+/// File descriptors that a server reserves for its log, its journal and its peers.
+pub const SERVER_FILES: usize = 512;
+/// The timeout for reading a request head; also the idle timeout of a connection.
+const REQUEST_HEAD_WAIT: DurationMs = DurationMs::from_secs(30);
 /// The pause after a failed accept, for example without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -139,12 +147,12 @@ pub async fn serve_with(
 
 /// The most connections, so that the log can always open its next file.
 fn room() -> usize {
-    let files = holdfast_rt::open_files(limits::SERVER_CONNECTIONS + limits::SERVER_FILES);
-    let room = files.saturating_sub(limits::SERVER_FILES).max(files / 2);
-    if room < limits::SERVER_CONNECTIONS {
+    let files = holdfast_rt::open_files(SERVER_CONNECTIONS + SERVER_FILES);
+    let room = files.saturating_sub(SERVER_FILES).max(files / 2);
+    if room < SERVER_CONNECTIONS {
         tracing::info!(connections = room, "this process may open {files} files (ulimit -n)");
     }
-    room.min(limits::SERVER_CONNECTIONS)
+    room.min(SERVER_CONNECTIONS)
 }
 
 /// One connection.
@@ -178,7 +186,7 @@ impl Connection {
             Transport::Either(shown) => (shown.clone(), true),
             Transport::Tls(shown) => (shown.clone(), false),
         };
-        let greeting = tokio::time::timeout(limits::REQUEST_HEAD_WAIT.into(), greet(&tls, stream));
+        let greeting = tokio::time::timeout(REQUEST_HEAD_WAIT.into(), greet(&tls, stream));
         match self.stopping.0.run_until_cancelled(greeting).await {
             Some(Ok(Ok(Greeted::Encrypted(stream)))) => self.talk(stream, peer, Some(Encrypted)).await,
             Some(Ok(Ok(Greeted::Plain(stream)))) if is_plain_served => self.talk(stream, peer, None).await,
@@ -205,10 +213,10 @@ impl Connection {
             encrypted.map(|encrypted| request.extensions_mut().insert(encrypted));
             request
         });
-        let reader = WriteTimeout::new(stream, limits::READER_STALL.into());
+        let reader = WriteTimeout::new(stream, READER_STALL.into());
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(Duration::from(limits::REQUEST_HEAD_WAIT))
+            .header_read_timeout(Duration::from(REQUEST_HEAD_WAIT))
             .serve_connection(TokioIo::new(reader), TowerToHyperService::new(service));
         if let Err(error) = self.watcher.watch(connection).await {
             tracing::debug!(%error,"a connection ended early");

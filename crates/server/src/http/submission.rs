@@ -18,9 +18,14 @@ use holdfast_domain::{
     Actor, Command, Context, Done, Envelope, Event, Rejection, State, Verdict, config::Expect,
 };
 use holdfast_rt::Failpoint;
-use holdfast_types::{EventId, RequestId, Timestamp, limits};
+use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
+
+/// How long a write waits for its verdict before its answer is *unknown*; less than `CLIENT_ANSWER`.
+const VERDICT_WAIT: DurationMs = DurationMs::from_secs(15);
+/// How long a write waits for more schemas to be compiled; less than [`VERDICT_WAIT`].
+const CONFIG_SCHEMAS_WAIT: DurationMs = DurationMs::from_secs(5);
 
 /// A request that leaves a verdict in the log.
 pub(crate) struct Submission {
@@ -102,13 +107,13 @@ impl Submission {
         }
     }
 
-    /// Has a command decided under this request, within [`limits::VERDICT_WAIT`].
+    /// Has a command decided under this request, within [`VERDICT_WAIT`].
     pub(crate) async fn submit(&self, http: &Http, command: Command) -> Result<Executed> {
         Failpoint::WriteReceived.reached();
         let command = http.core.encrypt_values(command).await.map_err(Problem::from)?;
         let (actor, judged, request) = (self.actor, self.judged, Some((self.id, self.hash)));
         let decided = self.decide(http, Proposal { command, actor, judged, request, cause: None });
-        let Ok(answer) = tokio::time::timeout(limits::VERDICT_WAIT.into(), decided).await else {
+        let Ok(answer) = tokio::time::timeout(VERDICT_WAIT.into(), decided).await else {
             return Err(self.unknown(no_answer()));
         };
         Failpoint::WriteAnswered.reached();
@@ -133,14 +138,14 @@ impl Submission {
     }
 
     /// Proposes a command. If schemas must be parsed before it can be decided, they are parsed here, for up to
-    /// [`limits::CONFIG_SCHEMAS_WAIT`], and it is proposed again.
+    /// [`CONFIG_SCHEMAS_WAIT`], and it is proposed again.
     async fn decide(&self, http: &Http, proposal: Proposal) -> Answer {
         let begun = Instant::now();
         loop {
             // The request stays in flight until the log has answered, even if the client disconnects.
             let answer = http.core.propose_with(proposal.clone(), Some(self.copy.clone())).await;
             let waits = matches!(&answer, Answer::Refused { code, .. } if known(code) == Code::Unavailable);
-            if !waits || begun.elapsed() >= Duration::from(limits::CONFIG_SCHEMAS_WAIT) {
+            if !waits || begun.elapsed() >= Duration::from(CONFIG_SCHEMAS_WAIT) {
                 return answer;
             }
             let (state, proposal, now) = (http.core.state(), proposal.clone(), http.core.now());
@@ -227,7 +232,7 @@ pub(crate) async fn decide(
     command: Command,
 ) -> Result<EventId> {
     let proposal = Proposal { command, actor, judged, request: None, cause: None };
-    match tokio::time::timeout(limits::VERDICT_WAIT.into(), http.core.propose(proposal)).await {
+    match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
         Ok(Answer::Executed { event, .. }) => Ok(event),
         Ok(Answer::Refused { code, text, .. }) => Err(refused(known(&code), text)),
         Ok(Answer::Unavailable { storage_full, why }) => Err(unavailable(storage_full, why).into()),
@@ -237,7 +242,7 @@ pub(crate) async fn decide(
 }
 
 fn no_answer() -> String {
-    format!("the log did not answer within {}", limits::VERDICT_WAIT)
+    format!("the log did not answer within {}", VERDICT_WAIT)
 }
 
 /// A refusal that is in the log, or that is final for this request id.
@@ -294,7 +299,7 @@ fn hint(code: Code) -> Option<&'static str> {
 fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, begun: Instant) {
     let Proposal { command, actor, judged, .. } = proposal;
     let context = Context { now, actor: *actor, judged: *judged, request: None, cause: None, random: 0 };
-    while begun.elapsed() < Duration::from(limits::CONFIG_SCHEMAS_WAIT)
+    while begun.elapsed() < Duration::from(CONFIG_SCHEMAS_WAIT)
         && holdfast_domain::decide(state, command, &context).is_err_and(|why| why.is_undecided())
     {}
 }

@@ -8,12 +8,22 @@
 //! A read-only member has no CA and presents its member certificate, which names no address. That is enough for
 //! clients that know the fingerprint.
 
-use super::ca::{Authority, CaError, Identity};
+use super::{
+    API_CERTIFICATE_LIFE,
+    ca::{Authority, CaError, Identity},
+};
 use holdfast_rt::Clock;
-use holdfast_types::{Timestamp, limits};
+use holdfast_types::{DurationMs, Timestamp};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::Path, sync::Arc};
+
+/// How far behind a member's clock may be when a certificate is made for it.
+pub(super) const PEER_CLOCK_BEHIND: DurationMs = DurationMs::from_secs(24 * 3600);
+/// A certificate is renewed when this much of its lifetime remains.
+const API_CERTIFICATE_LEFT: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
+/// Addresses of a machine for which certificates are kept.
+const API_CERTIFICATES: usize = 32;
 
 /// The certificates of a server; cheap to clone.
 #[derive(Clone, Debug)]
@@ -49,8 +59,8 @@ struct Issued {
 impl Issued {
     /// A clock that was set back to before its start invalidates it too.
     fn is_valid(&self, now: Timestamp) -> bool {
-        let last = limits::API_CERTIFICATE_LIFE.as_ms() - limits::API_CERTIFICATE_LEFT.as_ms();
-        now.as_ms().saturating_add(limits::PEER_CLOCK_BEHIND.as_ms()) > self.at.as_ms()
+        let last = API_CERTIFICATE_LIFE.as_ms() - API_CERTIFICATE_LEFT.as_ms();
+        now.as_ms().saturating_add(PEER_CLOCK_BEHIND.as_ms()) > self.at.as_ms()
             && now.since(self.at).as_ms() < last
     }
 }
@@ -108,7 +118,7 @@ impl Issuer {
             return Ok(known.config.clone());
         }
         // A machine has few addresses; if they change often, the cache is cleared now and then.
-        if made.len() >= limits::API_CERTIFICATES {
+        if made.len() >= API_CERTIFICATES {
             made.clear();
         }
         let names = self.names.iter().cloned().chain(address.map(|address| address.to_string()));
@@ -158,7 +168,7 @@ mod tests {
         let first = to("10.0.0.5");
         assert!(Arc::ptr_eq(&first, &to("10.0.0.5")), "it is made once");
         assert!(!Arc::ptr_eq(&first, &to("10.0.0.6")));
-        let (life, left) = (limits::API_CERTIFICATE_LIFE.as_ms(), limits::API_CERTIFICATE_LEFT.as_ms());
+        let (life, left) = (API_CERTIFICATE_LIFE.as_ms(), API_CERTIFICATE_LEFT.as_ms());
         clock.advance(DurationMs::from_ms(life - left - 1));
         assert!(Arc::ptr_eq(&first, &to("10.0.0.5")));
         clock.advance(DurationMs::from_ms(1));
@@ -172,7 +182,7 @@ mod tests {
     fn a_machine_with_ever_new_addresses_keeps_few() {
         let authority = Authority::make("ours", NOW).expect("an authority");
         let shown = ApiCertificates::issued(authority, Vec::new(), Arc::new(SimClock::new(NOW)));
-        for nth in 0..=limits::API_CERTIFICATES {
+        for nth in 0..=API_CERTIFICATES {
             let nth = u8::try_from(nth).expect("few");
             shown.to(Some([10, 0, 0, nth].into())).expect("made");
         }

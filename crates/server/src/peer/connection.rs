@@ -7,15 +7,17 @@
 //!      └── after a wait ─┴──────────────────────────┴─────┘ broke: what waits fails
 //! ```
 
+use super::{PEER_HELLO, PEER_REQUESTS};
 use super::{
     ca::{Tls, server_name},
     frame::{Frame, FrameError, Kind, Outbox, Queue, Reader, SendState, outbox, write, write_one},
     handshake::Handshake,
     transport::HealthRecorder,
 };
+use crate::{cluster::PEER_MESSAGE, peer::admission::PEER_CONNECT};
 use bytes::Bytes;
 use holdfast_log::cluster::TransportError;
-use holdfast_types::{NodeId, limits};
+use holdfast_types::{DurationMs, NodeId, limits};
 use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError};
 use std::{
@@ -34,6 +36,11 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
+
+/// The ping interval between members.
+pub(super) const PEER_PING: DurationMs = DurationMs::from_secs(1);
+/// An unused connection to a member is closed after this time.
+const PEER_IDLE: DurationMs = DurationMs::from_secs(60);
 
 type Stream = TlsStream<TcpStream>;
 
@@ -90,9 +97,9 @@ impl PeerConnection {
                 request.fail(TransportError::Unreachable(why));
                 continue;
             }
-            let reached = timeout(limits::PEER_CONNECT.into(), self.connect());
+            let reached = timeout(PEER_CONNECT.into(), self.connect());
             let reached = reached.await.unwrap_or_else(|_| {
-                let why = format!("no connection to {} within {}", self.address, limits::PEER_CONNECT);
+                let why = format!("no connection to {} within {}", self.address, PEER_CONNECT);
                 Err(TransportError::Unreachable(why))
             });
             let stream = match reached {
@@ -141,7 +148,7 @@ impl PeerConnection {
         let greeting = Handshake { cluster, node, mode };
         let greeted = write_one(&mut stream, &Frame::new(0, Kind::Hello, greeting.encode())).await;
         // A peer that refuses may close the connection before it reads; its reason can still be read.
-        let received = Reader::new(limits::PEER_HELLO).read(&mut stream).await;
+        let received = Reader::new(PEER_HELLO).read(&mut stream).await;
         match received {
             Ok(Frame { kind: Kind::Welcome, .. }) => {
                 greeted.map(|()| stream).map_err(|error| unreachable(&error))
@@ -211,7 +218,7 @@ async fn enqueue(
     waiting: &PendingRequests,
     outbox: &Outbox,
 ) -> CloseReason {
-    let mut ping = interval(limits::PEER_PING.into());
+    let mut ping = interval(PEER_PING.into());
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_request = Instant::now();
     loop {
@@ -224,7 +231,7 @@ async fn enqueue(
                 None => return CloseReason::Unused,
             },
             _ = ping.tick() => {
-                if waiting.drop_abandoned() == 0 && last_request.elapsed() >= Duration::from(limits::PEER_IDLE) {
+                if waiting.drop_abandoned() == 0 && last_request.elapsed() >= Duration::from(PEER_IDLE) {
                     return CloseReason::Idle;
                 }
                 // If the queue is full, other traffic serves as a heartbeat.
@@ -244,7 +251,7 @@ async fn send(queue: Queue, to: WriteHalf<Stream>) -> String {
 
 /// Delivers responses until the connection ends; returns the reason.
 async fn receive(mut from: ReadHalf<Stream>, waiting: &PendingRequests, record: &HealthRecorder) -> String {
-    let mut reader = Reader::new(limits::PEER_MESSAGE);
+    let mut reader = Reader::new(PEER_MESSAGE);
     loop {
         let frame = match reader.read(&mut from).await {
             Ok(frame) => frame,
@@ -283,9 +290,8 @@ struct Requests {
 
 impl PendingRequests {
     fn add(&self, outbox: &Outbox, request: PeerRequest) {
-        if self.0.lock().open.len() >= limits::PEER_REQUESTS && self.drop_abandoned() >= limits::PEER_REQUESTS
-        {
-            let why = format!("{} requests to it are waiting for a response", limits::PEER_REQUESTS);
+        if self.0.lock().open.len() >= PEER_REQUESTS && self.drop_abandoned() >= PEER_REQUESTS {
+            let why = format!("{} requests to it are waiting for a response", PEER_REQUESTS);
             return request.fail(TransportError::Unreachable(why));
         }
         let mut questions = self.0.lock();
@@ -296,7 +302,7 @@ impl PendingRequests {
         drop(questions);
         let frame = Frame { send_state: flight, ..Frame::new(id, Kind::Request, request.message) };
         if !outbox.try_send(frame) {
-            let why = format!("{} messages to it are waiting to be sent", limits::PEER_REQUESTS);
+            let why = format!("{} messages to it are waiting to be sent", PEER_REQUESTS);
             self.respond(id, Err(TransportError::Unreachable(why)));
         }
     }
@@ -431,7 +437,7 @@ mod tests {
     async fn places_of_those_who_left_are_free_again() {
         let (outbox, _nobody_writes) = outbox();
         let waiting = PendingRequests::default();
-        for _ in 0..limits::PEER_REQUESTS {
+        for _ in 0..PEER_REQUESTS {
             let (asked, left) = ask(b"impatient");
             waiting.add(&outbox, asked);
             drop(left);

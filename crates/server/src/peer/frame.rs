@@ -4,12 +4,13 @@
 //!   u32 length │ u64 id │ u8 kind │ length bytes        all numbers little endian
 //! ```
 //!
-//! A message longer than [`limits::PEER_PIECE`] is split into frames; all but the last have [`MORE`] set in their
+//! A message longer than [`PEER_PIECE`] is split into frames; all but the last have [`MORE`] set in their
 //! kind. One long message is sent at a time, with short ones between its pieces, so that neither has to wait. The
 //! frame has no version: the handshake has one, and errors are plain text, which every version can read.
 
+use super::{PEER_PIECE, PEER_REQUESTS};
 use bytes::{Bytes, BytesMut};
-use holdfast_types::limits;
+use holdfast_types::DurationMs;
 use std::{
     io,
     sync::{
@@ -24,6 +25,8 @@ use tokio::{
     time::timeout,
 };
 
+/// A connection between members on which nothing came or could be sent for this long is lost.
+const PEER_SILENCE: DurationMs = DurationMs::from_secs(5);
 /// Bytes of length, id and kind.
 const HEADER: usize = 13;
 /// Set in the kind of every piece of a message but the last.
@@ -113,7 +116,7 @@ pub(super) enum FrameError {
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
     /// Nothing was received for too long.
-    #[error("no data for {}", limits::PEER_SILENCE)]
+    #[error("no data for {}", PEER_SILENCE)]
     Silent,
     /// A frame is too long.
     #[error("frame too large: {length} bytes (maximum {most})")]
@@ -161,7 +164,7 @@ impl Reader {
         let (length, rest) = header.split_first_chunk::<4>().expect("a header is longer");
         let (id, rest) = rest.split_first_chunk::<8>().expect("a header is longer");
         let (length, id, code) = (u32::from_le_bytes(*length) as usize, u64::from_le_bytes(*id), rest[0]);
-        let most = limits::PEER_PIECE.min(self.max_bytes);
+        let most = PEER_PIECE.min(self.max_bytes);
         if length > most {
             return Err(FrameError::TooLong { length, most });
         }
@@ -191,7 +194,7 @@ impl Reader {
 }
 
 async fn read_exact(from: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> Result<(), FrameError> {
-    let read = timeout(limits::PEER_SILENCE.into(), from.read_exact(buffer)).await;
+    let read = timeout(PEER_SILENCE.into(), from.read_exact(buffer)).await;
     read.map_err(|_| FrameError::Silent)?.map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => {
             FrameError::Broken(io::Error::new(error.kind(), "the other side closed it"))
@@ -215,16 +218,16 @@ pub(super) struct Queue {
     long: mpsc::Receiver<Frame>,
 }
 
-/// Queues for at most [`limits::PEER_REQUESTS`] short and as many long messages.
+/// Queues for at most [`PEER_REQUESTS`] short and as many long messages.
 pub(super) fn outbox() -> (Outbox, Queue) {
-    let (short_in, short) = mpsc::channel(limits::PEER_REQUESTS);
-    let (long_in, long) = mpsc::channel(limits::PEER_REQUESTS);
+    let (short_in, short) = mpsc::channel(PEER_REQUESTS);
+    let (long_in, long) = mpsc::channel(PEER_REQUESTS);
     (Outbox { short: short_in, long: long_in }, Queue { short, long })
 }
 
 impl Outbox {
     fn lane(&self, frame: &Frame) -> &mpsc::Sender<Frame> {
-        if frame.bytes.len() > limits::PEER_PIECE { &self.long } else { &self.short }
+        if frame.bytes.len() > PEER_PIECE { &self.long } else { &self.short }
     }
 
     /// Queues a message. Returns false if the queue is full or the connection has ended.
@@ -262,7 +265,7 @@ pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> 
             long = queue.long.try_recv().ok().and_then(begin);
         }
         if let Some(frame) = &mut long {
-            let part = frame.bytes.split_to(frame.bytes.len().min(limits::PEER_PIECE));
+            let part = frame.bytes.split_to(frame.bytes.len().min(PEER_PIECE));
             let more = if frame.bytes.is_empty() { 0 } else { MORE };
             write_piece(&mut to, &mut scratch, frame, &part, more).await?;
             if more == 0 {
@@ -304,7 +307,7 @@ pub(super) async fn write_one(to: &mut (impl AsyncWrite + Unpin), frame: &Frame)
 }
 
 async fn with_timeout(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-    let silence: Duration = limits::PEER_SILENCE.into();
+    let silence: Duration = PEER_SILENCE.into();
     let late = || io::Error::new(io::ErrorKind::TimedOut, "the other side reads nothing");
     timeout(silence, write).await.unwrap_or_else(|_| Err(late()))
 }
@@ -312,6 +315,7 @@ async fn with_timeout(write: impl Future<Output = io::Result<()>>) -> io::Result
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::PEER_MESSAGE;
     use tokio::io::duplex;
 
     fn header(length: u32, id: u64, kind: u8) -> Vec<u8> {
@@ -322,14 +326,14 @@ mod tests {
     async fn messages_of_every_length_arrive_as_they_were() {
         let (near, mut far) = duplex(4096);
         let (outbox, queue) = outbox();
-        let piece = limits::PEER_PIECE;
+        let piece = PEER_PIECE;
         let lengths = [0, 1, piece - 1, piece, piece + 1, 2 * piece, 10 * piece + 7];
         for (id, length) in (1..).zip(lengths) {
             assert!(outbox.try_send(Frame::new(id, Kind::Request, vec![id as u8; length])));
         }
         drop(outbox);
         let writing = tokio::spawn(write(queue, near));
-        let mut reader = Reader::new(limits::PEER_MESSAGE);
+        let mut reader = Reader::new(PEER_MESSAGE);
         let mut arrived = Vec::new();
         for _ in lengths {
             let frame = reader.read(&mut far).await.expect("a message");
@@ -347,24 +351,24 @@ mod tests {
         // The buffer is smaller than a piece, so the writer blocks until the test reads.
         let (near, mut far) = duplex(1024);
         let (outbox, queue) = outbox();
-        assert!(outbox.try_send(Frame::new(1, Kind::Request, vec![1; limits::PEER_MESSAGE])));
+        assert!(outbox.try_send(Frame::new(1, Kind::Request, vec![1; PEER_MESSAGE])));
         let writing = tokio::spawn(write(queue, near));
         let mut start = [0; HEADER];
         read_exact(&mut far, &mut start).await.expect("it has begun");
         assert!(outbox.try_send(Frame::new(2, Kind::Request, &b"alive"[..])));
-        let mut reader = Reader::new(limits::PEER_MESSAGE);
+        let mut reader = Reader::new(PEER_MESSAGE);
         assert!(reader.read_piece(start, &mut far).await.expect("a piece").is_none());
         assert_eq!(reader.read(&mut far).await.expect("a message").id, 2);
         let received = reader.unfinished.as_ref().map(|(_, _, bytes)| bytes.len());
-        assert!(received.expect("the long one") <= 2 * limits::PEER_PIECE, "of {}", limits::PEER_MESSAGE);
+        assert!(received.expect("the long one") <= 2 * PEER_PIECE, "of {}", PEER_MESSAGE);
         drop(outbox);
-        assert_eq!(reader.read(&mut far).await.expect("a message").bytes.len(), limits::PEER_MESSAGE);
+        assert_eq!(reader.read(&mut far).await.expect("a message").bytes.len(), PEER_MESSAGE);
         writing.await.expect("no panic").expect("written");
     }
 
     #[tokio::test]
     async fn a_length_is_refused_before_there_is_memory_for_it() {
-        let mut reader = Reader::new(limits::PEER_MESSAGE);
+        let mut reader = Reader::new(PEER_MESSAGE);
         for kind in [Kind::Request as u8, Kind::Request as u8 | MORE] {
             let header = header(u32::MAX, 7, kind);
             // No byte of its content ever comes, and none is waited for.
@@ -376,7 +380,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_cannot_grow_past_the_limit_piece_by_piece() {
-        let piece = limits::PEER_PIECE;
+        let piece = PEER_PIECE;
         let mut reader = Reader::new(3 * piece);
         let frame = [header(piece as u32, 7, Kind::Request as u8 | MORE), vec![0; piece]].concat();
         let stream = frame.repeat(4);

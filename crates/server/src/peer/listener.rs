@@ -7,16 +7,20 @@
 //!                an alert                  the reason               requests, answered as they end
 //! ```
 
+use super::{PEER_HELLO, PEER_JOIN, PEER_REQUESTS};
 use super::{
     ca::{Tls, names},
     frame::{Frame, FrameError, Kind, Outbox, Reader, outbox, write, write_one},
     handshake::Handshake,
 };
+use crate::{
+    cluster::PEER_CURRENT, cluster::PEER_MESSAGE, peer::admission::PEER_GREETING, peer::connection::PEER_PING,
+};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{ClusterLog, TransportError};
 use holdfast_rt::Clock;
-use holdfast_types::{NodeId, Timestamp, limits};
+use holdfast_types::{NodeId, Timestamp};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,6 +39,8 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+/// Connections of other members that one member holds open; more wait in the kernel's queue.
+const PEER_CONNECTIONS: usize = 256;
 /// Pause after a failed accept, when the system has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -95,7 +101,7 @@ impl RequestHandler for ClusterLog {
 
     fn membership(&self) -> Membership {
         let status = self.status();
-        let is_current = |silent: Duration| silent < Duration::from(limits::PEER_CURRENT);
+        let is_current = |silent: Duration| silent < Duration::from(PEER_CURRENT);
         let alone = status.voters.iter().eq([&status.own]);
         let leads = status.state == "leader" && (alone || status.quorum_silent.is_some_and(is_current));
         Membership {
@@ -185,7 +191,7 @@ impl Contacts {
             .lock()
             .last_requests
             .get(&peer)
-            .is_some_and(|at| at.elapsed() < Duration::from(limits::PEER_CURRENT))
+            .is_some_and(|at| at.elapsed() < Duration::from(PEER_CURRENT))
     }
 
     fn record_refusal(&self, from: SocketAddr, why: &str) {
@@ -227,7 +233,7 @@ pub async fn serve(
     contacts: Contacts,
     shutdown: CancellationToken,
 ) {
-    let room = Arc::new(Semaphore::new(limits::PEER_CONNECTIONS));
+    let room = Arc::new(Semaphore::new(PEER_CONNECTIONS));
     let connections = TaskTracker::new();
     let host = PeerServer { tls, log, contacts };
     loop {
@@ -267,7 +273,7 @@ impl PeerServer {
     async fn handle(self, stream: TcpStream, from: SocketAddr, _room: OwnedSemaphorePermit) {
         // Short responses must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
-        let greeting: Duration = limits::PEER_GREETING.into();
+        let greeting: Duration = PEER_GREETING.into();
         let accept = TlsAcceptor::from(Arc::clone(&self.tls.server)).accept(stream).into_fallible();
         let mut stream = match timeout(greeting, accept).await {
             Ok(Ok(stream)) => stream,
@@ -281,7 +287,7 @@ impl PeerServer {
             }
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
         };
-        let mut reader = Reader::new(limits::PEER_HELLO);
+        let mut reader = Reader::new(PEER_HELLO);
         let peer = match timeout(greeting, reader.read(&mut stream)).await {
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
             Ok(Err(error)) => Err(error.to_string()),
@@ -307,12 +313,11 @@ impl PeerServer {
 
     /// Answers a join request, which needs no certificate.
     async fn admit(self, join: Frame, from: SocketAddr, mut stream: TlsStream<TcpStream>) {
-        let result = match timeout(limits::PEER_JOIN.into(), self.log.admit(join.bytes)).await {
+        let result = match timeout(PEER_JOIN.into(), self.log.admit(join.bytes)).await {
             Ok(result) => result,
-            Err(_) => Err(AdmissionError::Unclear(format!(
-                "the cluster did not answer within {}",
-                limits::PEER_JOIN
-            ))),
+            Err(_) => {
+                Err(AdmissionError::Unclear(format!("the cluster did not answer within {}", PEER_JOIN)))
+            }
         };
         let answer = match result {
             Ok(admission) => Frame::new(0, Kind::Admitted, admission),
@@ -387,7 +392,7 @@ impl PeerServer {
 
     /// Handles requests; returns why the connection must be closed.
     async fn answer(&self, peer: NodeId, mut received: mpsc::Receiver<Frame>, outbox: &Outbox) -> String {
-        let mut look = interval(limits::PEER_PING.into());
+        let mut look = interval(PEER_PING.into());
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut under_way = JoinSet::new();
         loop {
@@ -413,8 +418,8 @@ impl PeerServer {
 
     fn take(&self, peer: NodeId, request: Frame, under_way: &mut JoinSet<()>, outbox: &Outbox) {
         self.contacts.record_request(peer);
-        if under_way.len() >= limits::PEER_REQUESTS {
-            let why = format!("{} requests are in progress", limits::PEER_REQUESTS);
+        if under_way.len() >= PEER_REQUESTS {
+            let why = format!("{} requests are in progress", PEER_REQUESTS);
             // If the queue is full, earlier responses are not being read either.
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
@@ -427,9 +432,7 @@ impl PeerServer {
         let (log, outbox) = (Arc::clone(&self.log), outbox.clone());
         under_way.spawn(async move {
             let answer = match log.receive(request.bytes).await {
-                Ok(bytes) if bytes.len() <= limits::PEER_MESSAGE => {
-                    Frame::new(request.id, Kind::Answer, bytes)
-                }
+                Ok(bytes) if bytes.len() <= PEER_MESSAGE => Frame::new(request.id, Kind::Answer, bytes),
                 Ok(bytes) => refusal(request.id, format!("an answer of {} bytes", bytes.len())),
                 Err(TransportError::Refused(why)) => refusal(request.id, why),
                 Err(error) => refusal(request.id, error.to_string()),
@@ -448,7 +451,7 @@ async fn receive_requests(
     from: &mut ReadHalf<TlsStream<TcpStream>>,
     to: mpsc::Sender<Frame>,
 ) -> Result<FrameError, String> {
-    let mut reader = Reader::new(limits::PEER_MESSAGE);
+    let mut reader = Reader::new(PEER_MESSAGE);
     loop {
         match reader.read(from).await {
             Ok(frame) => {
@@ -469,7 +472,7 @@ async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         while stream.read(&mut unread).await? > 0 {}
         std::io::Result::Ok(())
     };
-    let _best_effort = timeout(limits::PEER_GREETING.into(), close).await;
+    let _best_effort = timeout(PEER_GREETING.into(), close).await;
 }
 
 #[cfg(test)]

@@ -1,15 +1,17 @@
 //! Sends requests to other members over TLS and records their health.
 
 use super::{
+    PEER_REQUESTS,
     ca::Tls,
     connection::{PeerConnection, PeerRequest},
     frame::SendState,
 };
+use crate::cluster::PEER_MESSAGE;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{Member, Transport, TransportError};
 use holdfast_rt::Clock;
-use holdfast_types::{NodeId, Timestamp, limits};
+use holdfast_types::{NodeId, Timestamp};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -91,7 +93,7 @@ impl Inner {
         let address = self.addresses.lock().get(&to).cloned().unwrap_or_else(|| member.peer.clone());
         let mut lines = self.queues.lock();
         if lines.get(&to).is_none_or(|wire| wire.address != address || wire.requests.is_closed()) {
-            let (asks_in, asks) = mpsc::channel(limits::PEER_REQUESTS);
+            let (asks_in, asks) = mpsc::channel(PEER_REQUESTS);
             let record =
                 HealthRecorder { member: to, clock: Arc::clone(&self.clock), all: Arc::clone(&self.health) };
             let (tls, came) = (self.tls.clone(), Arc::<AtomicBool>::default());
@@ -108,7 +110,7 @@ impl Inner {
         }
         let left = lines[&to].requests.try_send(request);
         left.map_err(|_| {
-            let why = format!("{} requests to it are waiting to be sent", limits::PEER_REQUESTS);
+            let why = format!("{} requests to it are waiting to be sent", PEER_REQUESTS);
             TransportError::Unreachable(why)
         })
     }
@@ -124,8 +126,8 @@ impl Transport for PeerTransport {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (inner, member) = (Arc::clone(&self.0), member.clone());
         async move {
-            if message.len() > limits::PEER_MESSAGE {
-                let (length, most) = (message.len(), limits::PEER_MESSAGE);
+            if message.len() > PEER_MESSAGE {
+                let (length, most) = (message.len(), PEER_MESSAGE);
                 let why = format!("message too large: {length} bytes (maximum {most})");
                 return Err(TransportError::Refused(why));
             }

@@ -9,8 +9,11 @@ use holdfast_domain::{
     state::{Deploy, DeployState, Instance, InstanceState},
     view::DeployHistory,
 };
-use holdfast_types::{DeployId, SecretKey, Timestamp, limits};
+use holdfast_types::{DeployId, SecretKey, Timestamp};
 use std::{collections::BTreeSet, sync::Arc};
+
+/// Such lines in the status of an environment.
+pub(super) const STATUS_NOTES: usize = 16;
 
 /// What the status of environments and deploys is made from.
 pub(crate) struct Snapshot {
@@ -160,7 +163,7 @@ fn handovers(state: &State, id: DeployId, deploy: &Deploy) -> impl Iterator<Item
         is_own
             .then(|| format!("volume {} was handed over with a gap of {}", volume.short_name(), handover.gap))
     });
-    handed.take(limits::STATUS_NOTES)
+    handed.take(STATUS_NOTES)
 }
 
 /// What has happened and what comes next.

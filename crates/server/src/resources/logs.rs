@@ -29,10 +29,15 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery};
+use holdfast_types::{ByteSize, DurationMs};
 use holdfast_types::{EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 
+/// The list of logs that one node answers with.
+const LOG_LIST: ByteSize = ByteSize::from_mib(4);
+/// How long a reader of a log waits for the instance's agent to answer.
+pub(super) const ASK_WAIT: DurationMs = DurationMs::from_secs(10);
 /// The default number of lines that are sent first.
 const TAIL: u32 = 100;
 
@@ -97,8 +102,8 @@ async fn put(
     http.log_relay.tell(node, Ask::Logs(LogsAsk { ask, ..wish })).map_err(NoAnswer::NotConnected)?;
     tokio::select! {
         begun = begins => begun.map_err(|_| NoAnswer::Silent("gave no answer".into()))?,
-        () = tokio::time::sleep(limits::ASK_WAIT.into()) => {
-            return Err(NoAnswer::Silent(format!("did not answer within {}", limits::ASK_WAIT)));
+        () = tokio::time::sleep(ASK_WAIT.into()) => {
+            return Err(NoAnswer::Silent(format!("did not answer within {}", ASK_WAIT)));
         }
         () = stopping.stopped() => return Err(NoAnswer::Stopping),
     }
@@ -152,13 +157,13 @@ async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> 
         let mut text = Vec::new();
         while let Some(piece) = read.recv().await {
             text.extend_from_slice(&piece);
-            if text.len() as u64 > limits::LOG_LIST.bytes() {
+            if text.len() as u64 > LOG_LIST.bytes() {
                 return None;
             }
         }
         serde_json::from_slice(&text).ok()
     };
-    tokio::time::timeout(limits::ASK_WAIT.into(), whole).await.ok()?
+    tokio::time::timeout(ASK_WAIT.into(), whole).await.ok()?
 }
 
 /// The lists of the other servers, unless one of them asks.
@@ -171,11 +176,11 @@ async fn lists_elsewhere(http: &Http, parts: Parts) -> Vec<LogList> {
     let others = status.members.keys().filter(|node| **node != status.own);
     let asked = others.map(|node| async {
         let answer = forwarding::to_member(cluster, *node, &request, false).await.ok()?;
-        let most = usize::try_from(limits::LOG_LIST.bytes()).unwrap_or(usize::MAX);
+        let most = usize::try_from(LOG_LIST.bytes()).unwrap_or(usize::MAX);
         let body = axum::body::to_bytes(answer.into_body(), most).await.ok()?;
         serde_json::from_slice(&body).ok()
     });
-    let wait = Duration::from(limits::ASK_WAIT) * 2;
+    let wait = Duration::from(ASK_WAIT) * 2;
     let answers = asked.map(|asked| async { tokio::time::timeout(wait, asked).await.ok().flatten() });
     join_all(answers).await.into_iter().flatten().collect()
 }
@@ -199,7 +204,7 @@ async fn elsewhere(
         async move { (member, forwarding::to_member(cluster, *node, request, false).await) }
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
-    while let Ok(Some((member, answer))) = tokio::time::timeout(limits::ASK_WAIT.into(), asked.next()).await {
+    while let Ok(Some((member, answer))) = tokio::time::timeout(ASK_WAIT.into(), asked.next()).await {
         match answer {
             Ok(answer) if answer.status().is_success() && follow => {
                 let detail =

@@ -37,6 +37,9 @@ use crate::http::{
     write::write,
 };
 
+/// Nodes described individually in an adoption's explanation, and names in one line; the rest are counted.
+pub(crate) const ADOPT_NAMED: usize = 8;
+
 handlers! {
     APPLY: custom(apply::apply),
     APPS: read(apps::list),

@@ -1,8 +1,11 @@
 //! Views, health, version, and who the caller is.
 
-use crate::cluster::{Cluster, clocks};
 use crate::http::{
     Credential, Http, Path, Principal, Read, Result, Versioned, missing, permissions, refused,
+};
+use crate::{
+    cluster::{Cluster, clocks},
+    core::COMMAND_QUEUE,
 };
 use axum::{Json, extract::State};
 use holdfast_api::{Code, Live, Outcome, Page, Ready, RebuildAnswer, Version, ViewRow, Whoami};
@@ -102,7 +105,7 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
         return Err(refused(Code::NoQuorum, why)
             .with_hint("holdfast cluster status says who is there and who is missing"));
     }
-    if http.core.queued() >= holdfast_types::limits::COMMAND_QUEUE {
+    if http.core.queued() >= COMMAND_QUEUE {
         return Err(refused(Code::Unavailable, "the queue of commands is full"));
     }
     let quarantined = http.core.with_views(|views| {

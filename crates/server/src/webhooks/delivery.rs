@@ -1,11 +1,16 @@
 //! Sends one message to one URL, without redirects and proxies.
 
 use holdfast_egress::{Client, Policy, Refused, whole};
-use holdfast_types::limits;
+use holdfast_types::DurationMs;
 use reqwest::{
     Method, Url,
     header::{CONTENT_TYPE, HeaderMap, HeaderValue},
 };
+
+/// How long a webhook may take to answer.
+const WEBHOOK_ANSWER: DurationMs = DurationMs::from_secs(10);
+/// Bytes of an answer of a webhook that are read.
+const WEBHOOK_ANSWER_BYTES: usize = 4 << 10;
 
 /// Sends messages.
 pub(crate) struct Sender(Client);
@@ -13,7 +18,7 @@ pub(crate) struct Sender(Client);
 impl Sender {
     pub(crate) fn new(policy: Policy) -> Self {
         Self(Client::new(policy, |builder| {
-            let wait = limits::WEBHOOK_ANSWER.into();
+            let wait = WEBHOOK_ANSWER.into();
             builder.connect_timeout(wait).timeout(wait).pool_max_idle_per_host(0)
         }))
     }
@@ -21,9 +26,9 @@ impl Sender {
     /// Whether the policy allows a URL, with the current addresses of its host.
     pub(crate) async fn check(&self, url: &str) -> Result<(), String> {
         let url = read(url)?;
-        match tokio::time::timeout(limits::WEBHOOK_ANSWER.into(), self.0.check(&url)).await {
+        match tokio::time::timeout(WEBHOOK_ANSWER.into(), self.0.check(&url)).await {
             Ok(checked) => checked.map_err(|error| refusal(&error)),
-            Err(_) => Err(format!("its host cannot be looked up within {}", limits::WEBHOOK_ANSWER)),
+            Err(_) => Err(format!("its host cannot be looked up within {}", WEBHOOK_ANSWER)),
         }
     }
 
@@ -46,7 +51,7 @@ impl Sender {
         let mut read = 0;
         while let Ok(Some(piece)) = answer.chunk().await {
             read += piece.len();
-            if read > limits::WEBHOOK_ANSWER_BYTES {
+            if read > WEBHOOK_ANSWER_BYTES {
                 break;
             }
         }

@@ -24,6 +24,11 @@ use std::{
     },
 };
 
+/// Times that one event is sent before it is given up.
+pub const WEBHOOK_TRIES: u32 = 12;
+/// Recent deliveries that the leader remembers per webhook.
+const WEBHOOK_RECENT: usize = 50;
+
 /// How webhooks are delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -102,7 +107,7 @@ impl Webhooks {
         let mut all = self.0.recent.lock();
         let recent = all.entry(webhook).or_default();
         recent.push_back(tried);
-        if recent.len() > limits::WEBHOOK_RECENT {
+        if recent.len() > WEBHOOK_RECENT {
             recent.pop_front();
         }
     }

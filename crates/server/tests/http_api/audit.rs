@@ -147,15 +147,15 @@ async fn secrets_are_seen_to_be_redacted_and_are_nowhere() {
 #[tokio::test]
 async fn a_flood_of_denials_is_bounded_and_counted() {
     let world = World::audited(&SimDisk::new(1)).await;
-    for _ in 0..limits::FLOOD_LINES + 7 {
+    for _ in 0..holdfast_server::FLOOD_LINES + 7 {
         assert_eq!(problem(world.bare("POST", routes::TOKENS.path())).await.0, 401);
     }
-    assert_eq!(page(&world).await.rows.len() as u64, limits::FLOOD_LINES);
+    assert_eq!(page(&world).await.rows.len() as u64, holdfast_server::FLOOD_LINES);
     let figures = world.figures().await;
     assert!(figures.contains("\nholdfast_audit_counted_total 7\n"), "{figures}");
-    let lines = format!("\nholdfast_audit_lines_total{{type=\"denied\"}} {}\n", limits::FLOOD_LINES);
+    let lines = format!("\nholdfast_audit_lines_total{{type=\"denied\"}} {}\n", holdfast_server::FLOOD_LINES);
     assert!(figures.contains(&lines), "{figures}");
-    world.clock.advance(limits::FLOOD_WINDOW);
+    world.clock.advance(holdfast_server::FLOOD_WINDOW);
     let rows = until(&world, "the rest", |rows| !of(rows, AuditType::More).is_empty()).await;
     let more = of(&rows, AuditType::More)[0];
     assert!(more.reason.starts_with("and 7 more from 127.0.0.1 between "), "{more:?}");
@@ -369,7 +369,7 @@ async fn what_was_executed_is_one_row_whoever_borrows_its_id_and_however_long_ag
 async fn a_login_is_somebodys_and_written_whatever_came_from_there_before() {
     let world = World::audited(&SimDisk::new(1)).await;
     let ann = add_member(&world, "ann").await;
-    for _ in 0..limits::FLOOD_LINES + 3 {
+    for _ in 0..holdfast_server::FLOOD_LINES + 3 {
         assert_eq!(problem(world.bare("POST", routes::TOKENS.path())).await.0, 401);
     }
     assert_eq!(login(&world).send().await.expect("an answer").status(), 200);
@@ -386,16 +386,16 @@ async fn whoever_asks_too_fast_does_not_fill_the_journal() {
     let slow = Options { requests_per_second: 1, requests_burst: 3, ..Options::default() };
     let world = World::audited_with(&SimDisk::new(1), slow).await;
     let mut slowed = 0;
-    for _ in 0..limits::FLOOD_LINES * 2 + 10 {
+    for _ in 0..holdfast_server::FLOOD_LINES * 2 + 10 {
         slowed +=
             u64::from(problem(world.bare("POST", routes::TOKENS.path()).bearer_auth(VIEWER)).await.0 == 429);
     }
-    assert!(slowed > limits::FLOOD_LINES, "{slowed}");
+    assert!(slowed > holdfast_server::FLOOD_LINES, "{slowed}");
     // The owner has a pace as well.
     let rows = page(&world).await.rows;
     let limited = rows.iter().filter(|row| row.code.as_deref() == Some("rate_limited")).count();
-    assert_eq!(limited as u64, limits::FLOOD_LINES);
-    world.clock.advance(limits::FLOOD_WINDOW);
+    assert_eq!(limited as u64, holdfast_server::FLOOD_LINES);
+    world.clock.advance(holdfast_server::FLOOD_WINDOW);
     let more = soon("the rest", async {
         loop {
             // Not faster than that.
@@ -410,7 +410,7 @@ async fn whoever_asks_too_fast_does_not_fill_the_journal() {
     .await;
     let viewer = holdfast_types::TokenId::from_u128(22);
     assert!(more.0.contains(&format!("more from {viewer} between")), "{more:?}");
-    assert_eq!(more.1.map(|more| more.count), Some(slowed - limits::FLOOD_LINES));
+    assert_eq!(more.1.map(|more| more.count), Some(slowed - holdfast_server::FLOOD_LINES));
 }
 
 #[tokio::test]

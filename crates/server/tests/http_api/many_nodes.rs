@@ -3,7 +3,7 @@
 use crate::http_api::world::*;
 use holdfast_api::{OverlayReport, routes};
 use holdfast_types::{
-    Generation, limits,
+    Generation,
     overlay::Announcement,
     plan::{Change, NodeRole, Transition},
 };
@@ -47,7 +47,7 @@ async fn an_event_wakes_only_the_streams_that_it_concerns() {
 
 #[tokio::test]
 async fn an_endpoint_that_flaps_is_recorded_at_a_limited_rate_and_the_last_one_in_the_end() {
-    let (world, burst) = (World::start().await, limits::OVERLAY_ANNOUNCE_BURST as u16);
+    let (world, burst) = (World::start().await, holdfast_server::OVERLAY_ANNOUNCE_BURST as u16);
     let one = world.node(NODE_ONE);
     let recorded = || world.core.state().overlay.announced(ONE).map(|announced| announced.endpoint.port());
     let error = || world.core.heartbeats().tunnel(ONE).expect("it has reported").error;
@@ -60,7 +60,7 @@ async fn an_endpoint_that_flaps_is_recorded_at_a_limited_rate_and_the_last_one_i
     assert_eq!(recorded(), Some(burst));
     assert!(error().is_some_and(|error| error.contains("changes too often")), "{:?}", error());
 
-    world.clock.advance(limits::OVERLAY_ANNOUNCE_EVERY);
+    world.clock.advance(holdfast_server::OVERLAY_ANNOUNCE_EVERY);
     one.overlay_report(&at_port(burst * 2)).await.expect("taken");
     assert_eq!((recorded(), error()), (Some(burst * 2), None));
     one.overlay_report(&at_port(1)).await.expect("taken");

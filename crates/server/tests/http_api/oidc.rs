@@ -172,7 +172,7 @@ async fn a_linked_member_logs_in_and_goes_on_to_where_it_wanted() {
     let keys = scene.issuer.asked_for_keys();
     assert!(scene.log_in(SUBJECT).await.session.is_some());
     assert_eq!(scene.issuer.asked_for_keys(), keys, "what the provider said is kept for a while");
-    scene.world.clock.advance(limits::PROVIDER_KEPT);
+    scene.world.clock.advance(holdfast_server::PROVIDER_KEPT);
     scene.begin().await;
     assert_eq!(scene.issuer.asked_for_keys(), keys + 1, "and no longer");
 }
@@ -244,7 +244,7 @@ async fn a_login_comes_back_once_to_the_browser_that_began_it() {
     scene.back("", &query).await.is_refused_as(Code::LoginExpired);
     let sent = scene.begin().await;
     let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    scene.world.clock.advance(limits::LOGIN_PENDING);
+    scene.world.clock.advance(holdfast_server::LOGIN_PENDING);
     scene.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
 }
 
@@ -352,7 +352,7 @@ async fn a_browser_has_one_session_whatever_its_login() {
     }
     assert_eq!(told, [401, 200, 200], "the browser's last one, and another browser's");
     let mut opened = vec![second, elsewhere];
-    for _ in 0..limits::SESSIONS_OF_ONE {
+    for _ in 0..holdfast_server::SESSIONS_OF_ONE {
         scene.world.clock.advance(DurationMs::from_ms(1));
         opened.push(scene.log_in(SUBJECT).await.session.expect("a session"));
     }
@@ -411,17 +411,17 @@ async fn what_became_of_each_login_is_in_the_audit_without_its_secrets() {
     seen(crossed.send().await.expect("an answer")).await.is_refused_as(Code::Forbidden);
     is(&row_of(Some(Code::Forbidden)).await, AuditType::Denied, begun);
     scene.issuer.makes(Mistake::Down);
-    scene.world.clock.advance(limits::PROVIDER_KEPT);
+    scene.world.clock.advance(holdfast_server::PROVIDER_KEPT);
     scene.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
     is(&row_of(Some(Code::ProviderUnavailable)).await, AuditType::Failed, begun);
     let knock = scene.get("/login/nowhere");
-    for _ in 0..limits::FLOOD_LINES + 5 {
+    for _ in 0..holdfast_server::FLOOD_LINES + 5 {
         seen(knock.try_clone().expect("no body").send().await.expect("an answer")).await;
     }
     let rows =
         scene.world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
     let lines = rows.iter().filter(|row| row.request.path == "/login/nowhere").count() as u64;
-    assert!(lines <= limits::FLOOD_LINES, "who knocks again and again is counted: {lines}");
+    assert!(lines <= holdfast_server::FLOOD_LINES, "who knocks again and again is counted: {lines}");
 }
 
 #[tokio::test]
@@ -498,16 +498,16 @@ async fn a_provider_that_hangs_is_given_up_and_holds_a_bounded_number_of_logins(
     other.issuer.makes(Mistake::SlowToken);
     scene.issuer.makes(Mistake::SlowDiscovery);
     let since = std::time::Instant::now();
-    let asked = (0..limits::PROVIDER_ASKED + 3).map(|_| scene.begin_in_vain());
+    let asked = (0..holdfast_server::PROVIDER_ASKED + 3).map(|_| scene.begin_in_vain());
     let (seen, back) = tokio::join!(futures_util::future::join_all(asked), other.back(&sent.cookie, &query));
     back.is_refused_as(Code::ProviderUnavailable);
-    let full = format!("{} other logins are waiting for it", limits::PROVIDER_ASKED);
+    let full = format!("{} other logins are waiting for it", holdfast_server::PROVIDER_ASKED);
     assert_eq!(seen.iter().filter(|seen| seen.page.contains(&full)).count(), 3);
     seen.iter().for_each(|seen| seen.is_refused_as(Code::ProviderUnavailable));
     let took = since.elapsed();
-    let wait = std::time::Duration::from(limits::PROVIDER_WAIT);
+    let wait = std::time::Duration::from(holdfast_server::PROVIDER_WAIT);
     assert!(took >= wait && took < wait * 3, "{took:?}");
-    assert_eq!(scene.issuer.asked(), limits::PROVIDER_ASKED);
+    assert_eq!(scene.issuer.asked(), holdfast_server::PROVIDER_ASKED);
 }
 
 #[tokio::test]

@@ -251,14 +251,14 @@ async fn strangers_that_guess_keep_nobody_out_who_has_logged_in_there_before() {
     let device = before.device.as_deref().expect("it is known from now on");
     assert!(device.starts_with("holdfast-device="), "{device}");
     let browser = Browser::open(&world, "ann").await;
-    for _ in 0..limits::LOGIN_FAILURES_PER_NAME {
+    for _ in 0..holdfast_server::LOGIN_FAILURES_PER_NAME {
         assert_eq!(code(login(&world, "ann", "a guess at a password").await), Some(Code::Unauthenticated));
     }
     let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
     let answer = world.bare("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
     assert_eq!(answer.status(), StatusCode::TOO_MANY_REQUESTS);
     let wait: u64 = answer.headers()["retry-after"].to_str().expect("text").parse().expect("seconds");
-    assert!(wait > 0 && wait <= limits::LOGIN_WINDOW.as_ms() / 1000);
+    assert!(wait > 0 && wait <= holdfast_server::LOGIN_WINDOW.as_ms() / 1000);
     let problem: Problem = answer.json().await.expect("a problem");
     assert_eq!((problem.code, problem.retry_after_s), (Code::RateLimited, Some(wait)));
     assert!(problem.hint.as_ref().is_some_and(|hint| hint.contains("token")), "{problem:?}");
@@ -288,7 +288,7 @@ async fn strangers_that_guess_keep_nobody_out_who_has_logged_in_there_before() {
     let changed = browser.write(&world, "POST", routes::OWN_PASSWORD.path()).json(&change).send().await;
     assert_eq!(changed.expect("an answer").status(), StatusCode::OK);
     world.client("").login(&request(OTHER), Some(device)).await.expect("known with another password too");
-    for _ in 0..limits::LOGIN_FAILURES {
+    for _ in 0..holdfast_server::LOGIN_FAILURES {
         let refused = world.client("").login(&request(PASSWORD), Some(device)).await;
         assert_eq!(code(refused), Some(Code::Unauthenticated));
     }

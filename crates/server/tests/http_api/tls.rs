@@ -8,7 +8,7 @@ use holdfast_server::{
     peer::{ApiCertificates, Authority, Identity},
     router, serve_with,
 };
-use holdfast_types::{DurationMs, NodeId, Timestamp, history::Held, limits};
+use holdfast_types::{DurationMs, NodeId, Timestamp, history::Held};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -172,7 +172,7 @@ async fn a_certificate_that_ends_is_replaced_while_the_server_runs() {
     let world = World::start().await;
     let now = holdfast_rt::Clock::now(&holdfast_rt::SystemClock);
     // This server's clock was so far behind that what it makes has ended for everybody else.
-    let behind = now.minus(limits::API_CERTIFICATE_LIFE).minus(DurationMs::from_secs(3600));
+    let behind = now.minus(holdfast_server::API_CERTIFICATE_LIFE).minus(DurationMs::from_secs(3600));
     let clock = Arc::new(holdfast_rt::SimClock::new(behind));
     let ours = Authority::make("ours", behind).expect("an authority");
     let print = identity(&ours).fingerprint().expect("a fingerprint");

@@ -362,7 +362,7 @@ async fn a_form_of_another_page_or_session_does_nothing() {
         assert_eq!(status, StatusCode::FORBIDDEN, "{headers:?}");
     }
     assert_eq!(world.core.head().event, head, "nothing was done");
-    let large = "x".repeat(limits::FORM_BODY + 1);
+    let large = "x".repeat(holdfast_console::FORM_BODY + 1);
     let (status, text) = visitor.post("scale", &[("process", &large)]).await;
     assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
     assert!(text.contains("larger than 64Ki") && text.contains("make it shorter"), "{text}");

@@ -259,7 +259,7 @@ async fn what_is_not_taken_is_sent_again_given_up_and_sent_again_when_somebody_s
     let count = |state| rows.iter().filter(|row| row.state == state).count();
     assert_eq!((count(DeliveryState::GivenUp), count(DeliveryState::Waiting)), (3, 1));
     let mut given_up = rows.iter().filter(|row| row.state == DeliveryState::GivenUp);
-    assert!(given_up.all(|row| row.tries == holdfast_types::limits::WEBHOOK_TRIES), "{rows:?}");
+    assert!(given_up.all(|row| row.tries == holdfast_server::WEBHOOK_TRIES), "{rows:?}");
     receiver.is_back();
     sender.client.order(routes::WEBHOOK_RETRY, &[&sender.org, &chat], id()).await.expect("retried");
     sender.until("chat", delivered(4)).await;
@@ -300,7 +300,7 @@ async fn a_server_that_cannot_sign_gives_nothing_up_and_sends_it_when_its_key_is
             .await
             .expect("rows");
         failed = rows.into_iter().filter(|row| row.state == DeliveryState::Failed).collect();
-        if failed.len() > holdfast_types::limits::WEBHOOK_TRIES as usize {
+        if failed.len() > holdfast_server::WEBHOOK_TRIES as usize {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;

@@ -168,7 +168,7 @@ async fn write(log: &MemoryLog, events: Vec<Event>) {
 
 impl World {
     pub async fn start() -> Self {
-        Self::with_streams(holdfast_types::limits::STREAMS, holdfast_types::limits::NODE_STREAMS).await
+        Self::with_streams(holdfast_server::STREAMS, holdfast_server::NODE_STREAMS).await
     }
 
     /// One whose journal lies on this disk.

@@ -334,7 +334,7 @@ async fn a_copy_for_which_the_queue_is_full_says_nothing_of_the_copy_that_is_que
     first.abort();
     let (voided, env) = (world.id(), world.env());
     let mut crowd = Vec::new();
-    while world.core.queued() < limits::COMMAND_QUEUE {
+    while world.core.queued() < holdfast_server::COMMAND_QUEUE {
         let core = world.core.clone();
         let command = holdfast_domain::Command::Deploy(holdfast_domain::DeployCommand::Restart {
             env,

@@ -252,11 +252,8 @@ impl Ledger {
         }
         assert_eq!(state["state"], "not_seen", "{state}");
         let void = format!("{path}/void");
-        let voided = cluster.call(
-            at,
-            &Call { method: "POST", path: &void, headers: &[], body: None },
-            super::ANSWER,
-        );
+        let voided =
+            cluster.call(at, &Call { method: "POST", path: &void, headers: &[], body: None }, super::ANSWER);
         let voided = voided.unwrap_or_else(|lost| panic!("{lost:?}"));
         assert_eq!((voided.status, &voided.body["final"]), (200, &json!(true)), "{voided:?}");
     }

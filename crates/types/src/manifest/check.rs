@@ -6,6 +6,17 @@ use super::{
 use crate::{DurationMs, Name, NamespacePath, limits};
 use std::collections::BTreeSet;
 
+/// Processes in a manifest.
+const PROCESSES: usize = 16;
+/// Namespaces of configuration that a manifest names.
+const NAMESPACES: usize = 16;
+/// Ports of a process.
+const PORTS: usize = 16;
+/// The highest such limit in a manifest: the maximum of 64-bit Linux.
+const PIDS_MAX: u32 = 4_194_304;
+/// Environments that one environment can grant access to.
+const ALLOWED_ENVS: usize = 64;
+
 /// An invalid manifest.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {problem}")]
@@ -32,8 +43,8 @@ impl Manifest {
         if self.image.reference.is_empty() || self.image.reference.len() > 512 {
             return unsound("image.ref", "wants 1 to 512 characters");
         }
-        if self.processes.is_empty() || self.processes.len() > limits::PROCESSES {
-            return unsound("processes", format!("wants 1 to {} processes", limits::PROCESSES));
+        if self.processes.is_empty() || self.processes.len() > PROCESSES {
+            return unsound("processes", format!("wants 1 to {} processes", PROCESSES));
         }
         self.processes.iter().try_for_each(|(name, process)| process.check(name))?;
         if self.routes.len() > limits::ROUTES {
@@ -57,8 +68,8 @@ impl Manifest {
             return unsound("secrets.required", format!("wants at most {} names", limits::SECRETS));
         }
         let named: BTreeSet<&NamespacePath> = self.config.namespaces.iter().collect();
-        if named.len() < self.config.namespaces.len() || named.len() > limits::NAMESPACES {
-            let problem = format!("wants at most {} namespaces, each once", limits::NAMESPACES);
+        if named.len() < self.config.namespaces.len() || named.len() > NAMESPACES {
+            let problem = format!("wants at most {} namespaces, each once", NAMESPACES);
             return unsound("config.namespaces", problem);
         }
         if !(1000..=86_400_000).contains(&self.deploy.deadline.as_ms()) {
@@ -72,8 +83,8 @@ impl Manifest {
                 format!("is {}, and the whole deploy may take {}", self.deploy.stable, self.deploy.deadline);
             return unsound("deploy.stable", problem);
         }
-        if self.network.allow_from.len() > limits::ALLOWED_ENVS {
-            let problem = format!("wants at most {} environments", limits::ALLOWED_ENVS);
+        if self.network.allow_from.len() > ALLOWED_ENVS {
+            let problem = format!("wants at most {} environments", ALLOWED_ENVS);
             return unsound("network.allow_from", problem);
         }
         Ok(())
@@ -198,8 +209,8 @@ impl Process {
         if let Some(key) = self.env.keys().find(|key| key.is_empty() || key.contains('=')) {
             return unsound(at("env"), format!("{key:?} cannot be the name of a variable"));
         }
-        if self.ports.len() > limits::PORTS {
-            return unsound(at("ports"), format!("wants at most {} ports", limits::PORTS));
+        if self.ports.len() > PORTS {
+            return unsound(at("ports"), format!("wants at most {} ports", PORTS));
         }
         let mut names = BTreeSet::new();
         for (place, port) in self.ports.iter().enumerate() {
@@ -223,8 +234,8 @@ impl Process {
         if self.open_files.is_some_and(|count| !(64..=limits::OPEN_FILES_MAX).contains(&count)) {
             return unsound(at("open_files"), format!("wants 64 to {}", limits::OPEN_FILES_MAX));
         }
-        if !(16..=limits::PIDS_MAX).contains(&self.pids_limit) {
-            return unsound(at("pids_limit"), format!("wants 16 to {}", limits::PIDS_MAX));
+        if !(16..=PIDS_MAX).contains(&self.pids_limit) {
+            return unsound(at("pids_limit"), format!("wants 16 to {}", PIDS_MAX));
         }
         Ok(())
     }

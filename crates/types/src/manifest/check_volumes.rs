@@ -3,6 +3,8 @@
 use super::{BackupPolicy, Manifest, Unsound, Volume, check::unsound};
 use crate::{ByteSize, DurationMs, Name, limits};
 
+/// The shortest time between two scheduled backups or verifications.
+const VOLUME_BACKUP_INTERVAL_MIN: DurationMs = DurationMs::from_secs(1);
 /// What Holdfast mounts in instances. A volume may be neither in one of these nor above it.
 const RESERVED: [&str; 8] = [
     "/proc",
@@ -133,11 +135,8 @@ impl BackupPolicy {
     fn check(&self, path: &str) -> Result<(), Unsound> {
         let at = |key: &str| format!("{path}.{key}");
         for (key, interval) in [("every", self.every), ("verify_every", self.verify_interval())] {
-            if !(limits::VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
-                return unsound(
-                    at(key),
-                    format!("wants {} to {INTERVAL_MAX}", limits::VOLUME_BACKUP_INTERVAL_MIN),
-                );
+            if !(VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
+                return unsound(at(key), format!("wants {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN));
             }
         }
         if !(1..=limits::VOLUME_BACKUPS).contains(&self.keep) {

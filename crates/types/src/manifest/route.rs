@@ -1,8 +1,20 @@
 //! Routes as a manifest declares them.
 
 use super::{Manifest, is_default, is_yes, yes};
-use crate::{ByteSize, DurationMs, HostPattern, Name, PathPrefix, limits, plan::RouteMatch};
+use crate::{ByteSize, DurationMs, HostPattern, Name, PathPrefix, plan::RouteMatch};
 use serde::{Deserialize, Serialize};
+
+/// The largest request body, unless a route says otherwise.
+const HTTP_BODY: ByteSize = ByteSize::from_mib(100);
+/// Requests and WebSockets of one route in progress at one edge, unless the route says otherwise.
+const HTTP_ROUTE_CONNECTIONS: u32 = 4096;
+/// How long an app may take to begin a response, unless a route says otherwise (`proxy_read_timeout`: 60 s). Long polls
+/// of 60 seconds are common, so this is more.
+const HTTP_RESPONSE_WAIT: DurationMs = DurationMs::from_secs(120);
+/// How long a client may pause in a request body, unless a route says otherwise (`client_body_timeout`: 60 s).
+const HTTP_CLIENT_WAIT: DurationMs = DurationMs::from_secs(60);
+/// How long a response, WebSocket or gRPC call may be without data, unless a route says otherwise.
+const HTTP_STREAM_IDLE: DurationMs = DurationMs::from_secs(3600);
 
 /// A route to a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,11 +140,11 @@ pub struct HttpOptions {
 impl Default for HttpOptions {
     fn default() -> Self {
         Self {
-            max_body: limits::HTTP_BODY,
-            max_connections: limits::HTTP_ROUTE_CONNECTIONS,
-            timeout: limits::HTTP_RESPONSE_WAIT,
-            client_timeout: limits::HTTP_CLIENT_WAIT,
-            idle_timeout: limits::HTTP_STREAM_IDLE,
+            max_body: HTTP_BODY,
+            max_connections: HTTP_ROUTE_CONNECTIONS,
+            timeout: HTTP_RESPONSE_WAIT,
+            client_timeout: HTTP_CLIENT_WAIT,
+            idle_timeout: HTTP_STREAM_IDLE,
             redirect: true,
             hsts: None,
             access_log: false,

@@ -23,7 +23,7 @@ pub use receiver::{Receiver, UnknownReceiver};
 use super::{lines::Line, store::Store};
 use collect::{Collector, Offsets};
 use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
-use holdfast_types::{InstanceId, limits};
+use holdfast_types::{DurationMs, InstanceId};
 use receiver::Sender;
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -34,6 +34,11 @@ use std::{
     },
     time::Duration,
 };
+
+/// The interval at which log sizes are checked.
+pub(super) const LOG_LOOK: DurationMs = DurationMs::from_ms(500);
+/// How long a receiver of logs may take for a batch.
+const LOG_DELIVERY: DurationMs = DurationMs::from_secs(60);
 
 /// A line and its instance.
 #[derive(Clone, Debug)]
@@ -86,7 +91,7 @@ pub(crate) async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Deliv
         let Ok((batch, held)) = collect.await else { return };
         collector = held;
         if batch.entries.is_empty() && batch.offsets.is_none() {
-            tokio::time::sleep(limits::LOG_LOOK.into()).await;
+            tokio::time::sleep(LOG_LOOK.into()).await;
             continue;
         }
         while let Err(error) = send((&sender, &to), &batch.entries, &delivery).await {
@@ -120,10 +125,8 @@ async fn send(
         return Ok(());
     }
     let count = entries.len() as u64;
-    let sent = tokio::time::timeout(Duration::from(limits::LOG_DELIVERY), sender.send(entries)).await;
-    match sent
-        .unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {}", limits::LOG_DELIVERY))))
-    {
+    let sent = tokio::time::timeout(Duration::from(LOG_DELIVERY), sender.send(entries)).await;
+    match sent.unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {}", LOG_DELIVERY)))) {
         Ok(refused) => {
             delivery.lines.fetch_add(count.saturating_sub(refused), Relaxed);
             delivery.refused.fetch_add(refused, Relaxed);

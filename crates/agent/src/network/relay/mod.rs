@@ -16,9 +16,14 @@ pub(crate) use supervisor::{RelaySupervisor, Target};
 
 pub use server::run as relay;
 
-use holdfast_types::InstanceId;
+use holdfast_types::{DurationMs, InstanceId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddrV4;
+
+/// The interval for checking that an instance without a probe still listens.
+pub(crate) const PROBE_LISTENS: DurationMs = DurationMs::from_secs(1);
+/// How long a relay waits for an app to take a connection.
+pub(crate) const RELAY_CONNECT: DurationMs = DurationMs::from_secs(5);
 
 /// A request of the agent to the relay, sent as one message. With two file descriptors, a listener and a pidfd of the
 /// instance, it starts forwarding. Without them it queries whether this port is forwarded.

@@ -1,8 +1,8 @@
 //! The process of the relay: `holdfast relay DIRECTORY`. Standard input is its control socket.
 
-use super::{NO, Request, YES};
+use super::{NO, RELAY_CONNECT, Request, YES};
 use crate::{process::helper, runtime::monitor::Process};
-use holdfast_types::{InstanceId, limits};
+use holdfast_types::{DurationMs, InstanceId};
 use parking_lot::Mutex;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, SocketFlags, accept_with, recvmsg, send,
@@ -26,6 +26,11 @@ use tokio::{
     task::AbortHandle,
     time::timeout,
 };
+
+/// The relay's buffer per connection and direction.
+const RELAY_BUFFER: usize = 16 << 10;
+/// After this long the previous version's relay accepts no new connections.
+const RELAY_HANDOVER: DurationMs = DurationMs::from_secs(60);
 
 type Key = (InstanceId, u16);
 
@@ -57,7 +62,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
     })?;
     holdfast_rt::block_on(&runtime, async {
         if helper::stop_requested().await? {
-            tokio::time::sleep(Duration::from(limits::RELAY_HANDOVER)).await;
+            tokio::time::sleep(Duration::from(RELAY_HANDOVER)).await;
         }
         // Its successor has its own listeners now.
         for listener in std::mem::take(&mut *relay.listening.lock()).into_values() {
@@ -124,13 +129,13 @@ impl Relay {
 
 /// Copies bytes in both directions until both sides have closed.
 async fn forward(mut client: TcpStream, to: SocketAddr) -> io::Result<()> {
-    let connected = timeout(Duration::from(limits::RELAY_CONNECT), TcpStream::connect(to)).await;
+    let connected = timeout(Duration::from(RELAY_CONNECT), TcpStream::connect(to)).await;
     let Ok(Ok(mut app)) = connected else {
         // The client gets a reset, as from a closed port.
         return client.set_zero_linger();
     };
     client.set_nodelay(true)?;
     app.set_nodelay(true)?;
-    copy_bidirectional_with_sizes(&mut client, &mut app, limits::RELAY_BUFFER, limits::RELAY_BUFFER).await?;
+    copy_bidirectional_with_sizes(&mut client, &mut app, RELAY_BUFFER, RELAY_BUFFER).await?;
     Ok(())
 }

@@ -1,14 +1,15 @@
 //! The agent's side of the relay.
 
-use super::{NO, Request, SOCKET, YES};
+use super::{NO, PROBE_LISTENS, Request, SOCKET, YES};
 use crate::{
+    dns::RESOLVER_UPSTREAM,
     host::preflight::Tools,
     instance::supervisor::add_one,
     probe::{Namespace, Own},
     process::helper::{Helper, is_same_program},
     runtime::monitor::Process,
 };
-use holdfast_types::{InstanceId, limits};
+use holdfast_types::InstanceId;
 use parking_lot::Mutex;
 use rustix::net::{
     AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketAddrUnix,
@@ -25,6 +26,8 @@ use std::{
     time::Duration,
 };
 
+/// Connections that wait to be taken by a relay, for each port.
+const RELAY_BACKLOG: i32 = 1024;
 /// The nftables table in the network namespaces of instances.
 const TABLE: &str = "holdfast-relay";
 
@@ -104,7 +107,7 @@ impl RelaySupervisor {
         loop {
             let running = self.running.lock().clone();
             let Some(process) = running else {
-                tokio::time::sleep(Duration::from(limits::PROBE_LISTENS)).await;
+                tokio::time::sleep(Duration::from(PROBE_LISTENS)).await;
                 continue;
             };
             process.ended().await;
@@ -144,7 +147,7 @@ impl RelaySupervisor {
         let _ = std::fs::remove_file(&path);
         let control = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         bind(&control, &SocketAddrUnix::new(&path)?)?;
-        listen(&control, limits::RELAY_BACKLOG)?;
+        listen(&control, RELAY_BACKLOG)?;
         *running = Some(Arc::new(helper.start(control.into(), Stdio::null())?));
         Ok(())
     }
@@ -169,7 +172,7 @@ impl RelaySupervisor {
             let any = SocketAddr::from((ipv6, 0));
             let socket = target.namespace.tcp(any).await?;
             socket.bind(any)?;
-            let listener = socket.listen(limits::RELAY_BACKLOG.cast_unsigned())?;
+            let listener = socket.listen(RELAY_BACKLOG.cast_unsigned())?;
             let own = listener.local_addr()?.port();
             let pid = rustix::process::Pid::from_raw(target.pid).ok_or(io::ErrorKind::NotFound)?;
             let process = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::NONBLOCK)?;
@@ -196,7 +199,7 @@ impl RelaySupervisor {
 /// Sends a request with file descriptors to the relay, and returns its answer. Blocks for a short time.
 fn send_request(helper: &Helper, request: &Request, descriptors: &[BorrowedFd<'_>]) -> io::Result<bool> {
     let relay = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    sockopt::set_socket_timeout(&relay, sockopt::Timeout::Recv, Some(limits::RESOLVER_UPSTREAM.into()))?;
+    sockopt::set_socket_timeout(&relay, sockopt::Timeout::Recv, Some(RESOLVER_UPSTREAM.into()))?;
     connect(&relay, &SocketAddrUnix::new(helper.directory.join(SOCKET))?)?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut extra = SendAncillaryBuffer::new(&mut space);

@@ -8,7 +8,7 @@ use super::{
 use crate::volumes::{Record, RecordError, Volume};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    Timestamp, limits,
+    DurationMs, Timestamp,
     volume::{Backup, BackupStore, Failure, Origin, TaskResult},
 };
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,10 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+/// The shortest time between two prunes of a volume's repository, unless [`VOLUME_PRUNE_BATCH`] backups have expired.
+const VOLUME_PRUNE_INTERVAL: DurationMs = DurationMs::from_secs(3600);
+/// So many expired backups are pruned without waiting.
+const VOLUME_PRUNE_BATCH: usize = 16;
 const GONE: &str = "the repository is gone; mount the store again, or start a new repository with `holdfast volumes backup NAME`";
 
 /// What is to be done for a repository.
@@ -217,8 +221,8 @@ async fn prune(volume: &Arc<Volume>, repository: &Repository) -> Option<Result<V
     let mut forget = upkeep.expired;
     forget.retain(|id| !wanted.iter().any(|prefix| id.starts_with(prefix)));
     let is_time =
-        upkeep.pruned.is_none_or(|at| remaining(at, limits::VOLUME_PRUNE_INTERVAL, SystemClock.now()) == NOW);
-    let is_due = forget.len() >= if is_time { 1 } else { limits::VOLUME_PRUNE_BATCH };
+        upkeep.pruned.is_none_or(|at| remaining(at, VOLUME_PRUNE_INTERVAL, SystemClock.now()) == NOW);
+    let is_due = forget.len() >= if is_time { 1 } else { VOLUME_PRUNE_BATCH };
     if !is_due && !upkeep.has_prune_failed {
         return None;
     }

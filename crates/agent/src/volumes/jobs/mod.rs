@@ -22,7 +22,7 @@ pub(crate) use snapshots::snapshot_before_release;
 use super::{Record, RecordError, Volume, blocking, error_text};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    DurationMs, Timestamp, limits,
+    DurationMs, Timestamp,
     volume::{BackupStore, Failure, Task, TaskResult, VolumePlan},
 };
 use schedule::{Facts, Job, NOW, Schedule};
@@ -41,6 +41,15 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+/// How long a scheduled backup waits for a writer that is not ready.
+const VOLUME_BACKUP_WRITER_WAIT: DurationMs = DurationMs::from_secs(300);
+/// The first and the longest wait after a failed backup or verification. It is never longer than their interval.
+const VOLUME_BACKUP_RETRY: (DurationMs, DurationMs) =
+    (DurationMs::from_secs(10), DurationMs::from_secs(3600));
+/// How often an agent asks whether the backup store of a volume has changed.
+const VOLUME_STORE_REFRESH: DurationMs = DurationMs::from_secs(60);
+/// Restores that run at the same time on one node.
+const NODE_RESTORES: usize = 2;
 /// Between two looks at something that does not announce its changes.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -121,7 +130,7 @@ impl Default for Node {
     fn default() -> Self {
         Self {
             turn: Mutex::default(),
-            restores: Semaphore::new(limits::NODE_RESTORES),
+            restores: Semaphore::new(NODE_RESTORES),
             key: store::Key::default(),
             backups: Counter::default(),
             verifications: Counter::default(),
@@ -219,7 +228,7 @@ async fn run_backups(volume: &Arc<Volume>, cancel: &CancellationToken) {
                 Ok(()) => continue,
                 Err(error) => {
                     tracing::error!(volume = %volume.id, ?job, %error, "cannot record a job; it is repeated");
-                    limits::VOLUME_BACKUP_RETRY.0.into()
+                    VOLUME_BACKUP_RETRY.0.into()
                 }
             },
         };
@@ -285,7 +294,7 @@ impl Planner {
             self.refreshed = None;
             return Next::Run(job, Some(number));
         }
-        let refresh = Duration::from(limits::VOLUME_STORE_REFRESH);
+        let refresh = Duration::from(VOLUME_STORE_REFRESH);
         let Some(policy) = &plan.backup else { return Next::Wait(refresh) };
         if self.refreshed.is_none_or(|at| at.elapsed() >= refresh) {
             self.refresh(volume).await;
@@ -332,7 +341,7 @@ impl Planner {
         let is_first = volume.record().report.backups.is_empty();
         let is_starting = !volume.is_writer_ready()
             && (snapshots::writer(volume).is_some() || is_first && plan.writer.is_some());
-        let limit = Duration::from(limits::VOLUME_BACKUP_WRITER_WAIT);
+        let limit = Duration::from(VOLUME_BACKUP_WRITER_WAIT);
         (has_commands || is_first)
             && is_starting
             && self.deferred.get_or_insert_with(Instant::now).elapsed() < limit

@@ -3,11 +3,16 @@
 //! Lists are in the order in which their entries were made. Times do not decide that, because clocks jump.
 
 use holdfast_types::{
-    Timestamp, limits,
+    DurationMs, Timestamp, limits,
     manifest::BackupPolicy,
     volume::{Backup, Snapshot, Task, TaskResult},
 };
 use std::collections::BTreeMap;
+
+/// Snapshots from before hand-overs that are kept of one volume.
+const HANDOVER_SNAPSHOTS: usize = 2;
+/// How long a snapshot from before a hand-over is kept.
+const HANDOVER_SNAPSHOT_AGE: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// The backups of a repository, with the order and the proofs that are known of them.
 pub(super) fn reconcile(known: &[Backup], listed: Vec<Backup>) -> Vec<Backup> {
@@ -44,7 +49,7 @@ pub(super) fn expired_backups(
 pub(super) fn expired_snapshots(all: &[Snapshot], now: Timestamp) -> Vec<u32> {
     let newest_first = all.iter().rev().filter(|snapshot| snapshot.before_release.is_some()).enumerate();
     let is_expired = |(newer, snapshot): &(usize, &Snapshot)| {
-        *newer >= limits::HANDOVER_SNAPSHOTS || now.since(snapshot.at) > limits::HANDOVER_SNAPSHOT_AGE
+        *newer >= HANDOVER_SNAPSHOTS || now.since(snapshot.at) > HANDOVER_SNAPSHOT_AGE
     };
     newest_first.filter(is_expired).map(|(_, snapshot)| snapshot.number).collect()
 }
@@ -124,10 +129,7 @@ pub(super) mod tests {
         };
         let all: Vec<Snapshot> = (1..=7).map(snapshot).collect();
         assert_eq!(expired_snapshots(&all, Timestamp::ZERO), [2]);
-        assert_eq!(
-            expired_snapshots(&all, Timestamp::from_ms(5).plus(limits::HANDOVER_SNAPSHOT_AGE)),
-            [4, 2]
-        );
+        assert_eq!(expired_snapshots(&all, Timestamp::from_ms(5).plus(HANDOVER_SNAPSHOT_AGE)), [4, 2]);
     }
 
     #[test]

@@ -3,9 +3,12 @@
 //! Only the last attempt is remembered, so any number of missed runs is made up for by one. A time that lies in the
 //! future means that the clock was set back; the job is then due, which records a time of the new clock.
 
-use holdfast_types::{DurationMs, Timestamp, limits, manifest::BackupPolicy, volume::VolumeReport};
+use super::VOLUME_BACKUP_RETRY;
+use holdfast_types::{DurationMs, Timestamp, manifest::BackupPolicy, volume::VolumeReport};
 use serde::{Deserialize, Serialize};
 
+/// The first scheduled backup follows this long after a volume was first used, or after its interval if that is shorter.
+const VOLUME_FIRST_BACKUP: DurationMs = DurationMs::from_secs(60);
 /// The wait for a job that is due.
 pub(super) const NOW: DurationMs = DurationMs::from_ms(0);
 
@@ -59,7 +62,7 @@ impl Attempts {
 
     /// The time until a failed job is repeated.
     fn retry(&self, every: DurationMs, now: Timestamp) -> Option<DurationMs> {
-        let ((at, count), (first, longest)) = (self.failed?, limits::VOLUME_BACKUP_RETRY);
+        let ((at, count), (first, longest)) = (self.failed?, VOLUME_BACKUP_RETRY);
         let doubled = DurationMs::from_ms(first.as_ms() << count.saturating_sub(1).min(20));
         Some(remaining(at, doubled.min(longest).min(every), now))
     }
@@ -85,7 +88,7 @@ impl Schedule {
             return Some(wait);
         }
         let Some(newest) = report.backups.last() else {
-            return Some(remaining(used_since, limits::VOLUME_FIRST_BACKUP.min(policy.every), now));
+            return Some(remaining(used_since, VOLUME_FIRST_BACKUP.min(policy.every), now));
         };
         let has_moved = repository.is_some_and(|url| url != newest.repository);
         let last = self.backup.completed.filter(|_| !has_moved);
@@ -111,7 +114,7 @@ impl Schedule {
 
 /// What is left of a span that began at `since`. Nothing if the clock was set back by more than a correction.
 pub(super) fn remaining(since: Timestamp, span: DurationMs, now: Timestamp) -> DurationMs {
-    let was_set_back = since.since(now) > span.min(limits::VOLUME_FIRST_BACKUP);
+    let was_set_back = since.since(now) > span.min(VOLUME_FIRST_BACKUP);
     if was_set_back { NOW } else { since.plus(span).since(now) }
 }
 

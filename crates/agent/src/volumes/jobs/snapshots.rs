@@ -3,7 +3,7 @@
 //! - A number is recorded before its snapshot is taken, and is never used again.
 //! - That the `after` command is owed is recorded before the `before` command starts. The next agent pays that debt.
 
-use super::{Failed, POLL, blocking, finish, millis, open_tasks, retention};
+use super::{Failed, POLL, VOLUME_STORE_REFRESH, blocking, finish, millis, open_tasks, retention};
 use crate::{
     probe::exec,
     volumes::{Record, Volume},
@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+
+/// How long a command before or after a snapshot may run.
+const SNAPSHOT_COMMAND: DurationMs = DurationMs::from_secs(60);
 
 /// What snapshots must remember.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -58,7 +61,7 @@ pub(super) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
             Ok(true) => continue,
             Ok(false) => {
                 backoff.reset();
-                limits::VOLUME_STORE_REFRESH.into()
+                VOLUME_STORE_REFRESH.into()
             }
             Err(error) => {
                 tracing::warn!(volume = %volume.id, %error, "cannot update the snapshots of a volume; retrying");
@@ -232,7 +235,7 @@ async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[Strin
     }
     let (runtime, pid_file) = containers.exec(writer, &volume.id.to_string(), words);
     let name = format!("the command `snapshot.{name}`");
-    let ended = exec::run_command(&name, runtime, &pid_file, limits::SNAPSHOT_COMMAND).await;
+    let ended = exec::run_command(&name, runtime, &pid_file, SNAPSHOT_COMMAND).await;
     let _ = std::fs::remove_file(pid_file);
     ended.or_else(|error| if containers.has_processes(writer) { Err(error.into()) } else { Ok(()) })
 }
@@ -246,7 +249,7 @@ async fn run_owed(volume: &Arc<Volume>) {
             sleep(POLL).await;
         }
     };
-    let _ = timeout(limits::SNAPSHOT_COMMAND.into(), ended).await;
+    let _ = timeout(SNAPSHOT_COMMAND.into(), ended).await;
     if let Err(error) = command(volume, writer, "after", &words).await {
         tracing::warn!(volume = %volume.id, %error, "after an interrupted snapshot");
     }

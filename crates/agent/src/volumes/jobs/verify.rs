@@ -15,13 +15,15 @@ use crate::{
 };
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    InstanceId, Timestamp, limits,
+    DurationMs, InstanceId, Timestamp,
     plan::InstanceSpec,
     volume::{Backup, Proof, TaskResult},
 };
 use std::{path::PathBuf, sync::Arc, time::Instant};
 use tokio_util::sync::CancellationToken;
 
+/// How long the command that verifies a backup may run.
+const VERIFY_COMMAND: DurationMs = DurationMs::from_secs(3600);
 const NO_BACKUP: &str = "the volume has no backup; make one with `holdfast volumes backup NAME`";
 
 /// How far a verification got.
@@ -199,7 +201,7 @@ async fn run_command(
         image: image.map_err(|error| not_run(&error))?,
         secrets,
         data,
-        limit: limits::VERIFY_COMMAND,
+        limit: VERIFY_COMMAND,
     };
     match (context.containers.run_one_off(one_off, cancel).await, missing) {
         (Err(OneOffError::Failed(why)), Some(missing)) => {

@@ -19,8 +19,19 @@ use crate::{
     rejection::Rejection,
     state::{Change, Namespace, Policy, State},
 };
-use holdfast_types::{ChangeId, ConfigKey, NamespaceId, Stages, Timestamp, limits};
+use holdfast_types::{ChangeId, ConfigKey, DurationMs, NamespaceId, Stages, Timestamp, limits};
 use std::sync::Arc;
+
+/// Changes of one namespace that are neither published nor withdrawn.
+const CONFIG_OPEN_CHANGES: usize = 64;
+/// Comments on one change.
+const CONFIG_COMMENTS: u32 = 500;
+/// Times that one change can be edited.
+const CONFIG_STEPS: u32 = 500;
+/// Approvals that a namespace can ask for.
+pub(super) const CONFIG_APPROVALS: u8 = 16;
+/// How far ahead a change can be scheduled.
+const CONFIG_AHEAD: DurationMs = DurationMs::from_secs(366 * 24 * 3600);
 
 /// Begins a change.
 pub(super) fn draft(
@@ -34,7 +45,7 @@ pub(super) fn draft(
     require_writer(state, &state.config.policy(namespace), namespace, "draft changes", context)?;
     check_text("the title of a change", title)?;
     let count = state.config.open_of(namespace).count() as u64;
-    at_most(format!("open changes of {}", found.path), count + 1, limits::CONFIG_OPEN_CHANGES as u64)?;
+    at_most(format!("open changes of {}", found.path), count + 1, CONFIG_OPEN_CHANGES as u64)?;
     let edits = prepare_edits(state, (namespace, found), edits)?;
     // Proposed values count towards the limits like published ones.
     has_room(state, found, edits.iter().map(Based::size).sum())?;
@@ -134,7 +145,7 @@ impl Case<'_> {
     ) -> Result<Decision, Rejection> {
         require_writer(self.state, &self.policy, self.at(), "edit changes", self.context)?;
         title.map_or(Ok(()), |title| check_text("the title of a change", title))?;
-        at_most("edits of one change", u64::from(self.change.steps) + 1, u64::from(limits::CONFIG_STEPS))?;
+        at_most("edits of one change", u64::from(self.change.steps) + 1, u64::from(CONFIG_STEPS))?;
         at_most("keys that are taken out of one change", dropped.len() as u64, limits::CONFIG_EDITS as u64)?;
         let edits = prepare_edits(self.state, (self.at(), self.namespace), edits)?;
         let stays = |key: &ConfigKey| !dropped.contains(key) && !edits.iter().any(|edit| edit.key == *key);
@@ -187,7 +198,7 @@ impl Case<'_> {
         }
         check_text("a comment", text)?;
         let count = u64::from(self.change.comments) + 1;
-        at_most("comments on one change", count, u64::from(limits::CONFIG_COMMENTS))?;
+        at_most("comments on one change", count, u64::from(CONFIG_COMMENTS))?;
         let (change, namespace, by, text) = (self.id, self.at(), self.by, text.clone());
         let comment = ConfigEvent::Commented { change, namespace, by, text };
         Ok(one_event(comment, format!("commented on {}", self.label())))
@@ -221,7 +232,7 @@ impl Case<'_> {
             return Ok(done(Vec::new(), "approved before"));
         }
         let given = self.change.approvals.len() as u64 + 1;
-        at_most("approvals of one change", given, u64::from(limits::CONFIG_APPROVALS))?;
+        at_most("approvals of one change", given, u64::from(CONFIG_APPROVALS))?;
         let has = approved(self.state, &self.policy, self.change, self.context.now) + 1;
         let stage = if has >= needed(&self.policy, self.change) { Stage::Approved } else { Stage::InReview };
         let stage = stage.max(self.change.stage);
@@ -264,7 +275,7 @@ impl Case<'_> {
         };
         self.may_publish(self.by)?;
         let now = self.context.now;
-        if at <= now || at > now.plus(limits::CONFIG_AHEAD) {
+        if at <= now || at > now.plus(CONFIG_AHEAD) {
             let why = "is not in the future, or more than a year ahead";
             return Err(Rejection::Invalid { what: format!("the time {at}"), why });
         }

@@ -23,6 +23,15 @@ use crate::{
 use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, ValueKind, limits};
 use std::sync::Arc;
 
+/// The same over all parts of the values that one command validates. A step takes a few nanoseconds and blocks other
+/// decisions.
+pub const CONFIG_SCHEMA_WORK: u64 = 100_000_000;
+/// Bytes of schemas compiled for one command, on their first use by a server. Each byte takes a few hundred nanoseconds
+/// and blocks other decisions. One schema always fits; the next attempt compiles the rest.
+pub const CONFIG_SCHEMAS_READ: u64 = super::CONFIG_SCHEMA as u64;
+/// Required values that one command checks, when it sets a schema or removes something inherited.
+pub const CONFIG_REQUIRED: u64 = 50_000;
+
 /// Decides a command about configuration.
 pub(crate) fn decide(
     state: &State,

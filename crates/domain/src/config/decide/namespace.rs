@@ -3,6 +3,7 @@
 use super::{check_length, check_unchanged, event, find_namespace, one_event, schema};
 use crate::{
     command::Context,
+    config::decide::change::CONFIG_APPROVALS,
     config::{ConfigEvent, ConfigRefusal, Inherits, NamespaceChange, Reviewers, Rules, Setting, Settings},
     confirmation::{Confirmed, Content},
     decide::{Decision, at_most, done, missing},
@@ -12,6 +13,11 @@ use crate::{
 };
 use holdfast_types::{NamespaceId, NamespacePath, OrgId, limits};
 use std::sync::Arc;
+
+/// Namespaces of configuration that one org has.
+const CONFIG_NAMESPACES: usize = 10_000;
+/// People that a namespace names as reviewers, and as writers.
+const CONFIG_REVIEWERS: usize = 64;
 
 /// Makes a namespace.
 pub(super) fn create(
@@ -37,7 +43,7 @@ pub(super) fn create(
     let depth = parent.map_or(0, |parent| state.config.chain(parent).count());
     at_most("namespaces that inherit one from another", depth as u64 + 1, limits::CONFIG_CHAIN as u64)?;
     let has = state.config.usage.get(&org).map_or(0, |usage| usage.namespaces);
-    at_most("namespaces of an org", u64::from(has) + 1, limits::CONFIG_NAMESPACES as u64)?;
+    at_most("namespaces of an org", u64::from(has) + 1, CONFIG_NAMESPACES as u64)?;
     check_length("a description", description, limits::CONFIG_DESCRIPTION)?;
     check_settings(state, org, settings, writers)?;
     let namespace = NamespaceId::from_parts(context.now, context.dice(0));
@@ -177,7 +183,7 @@ fn check_settings(
     writers: Option<&Reviewers>,
 ) -> Result<(), Rejection> {
     let approvals = settings.approvals.unwrap_or(0);
-    at_most("approvals of one change", u64::from(approvals), u64::from(limits::CONFIG_APPROVALS))?;
+    at_most("approvals of one change", u64::from(approvals), u64::from(CONFIG_APPROVALS))?;
     let entries = settings.entries.unwrap_or(0);
     at_most("values of a namespace", u64::from(entries), u64::from(limits::CONFIG_ENTRIES))?;
     let bytes = settings.bytes.unwrap_or_default().bytes();
@@ -194,7 +200,7 @@ fn check_people(
     org: OrgId,
     (these, called, without): (&Reviewers, &str, &'static str),
 ) -> Result<(), Rejection> {
-    at_most(format!("{called} by name"), these.people.len() as u64, limits::CONFIG_REVIEWERS as u64)?;
+    at_most(format!("{called} by name"), these.people.len() as u64, CONFIG_REVIEWERS as u64)?;
     if !these.roles.iter().all(|role| WRITERS.contains(role)) {
         let what = format!("a role of {called}");
         return Err(Rejection::Invalid { what, why: "is not owner, admin, operator or developer" });

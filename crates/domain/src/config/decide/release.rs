@@ -11,8 +11,11 @@ use crate::{
     rejection::Rejection,
     state::{Entry, Held, Namespace, State},
 };
-use holdfast_types::{ChangeId, ConfigKey, NamespaceId, Stages, limits};
+use holdfast_types::{ByteSize, ChangeId, ConfigKey, NamespaceId, Stages, limits};
 use std::{collections::BTreeSet, sync::Arc};
+
+/// Bytes of the values and schemas of all namespaces of an org, what is proposed included.
+const CONFIG_ORG_BYTES: ByteSize = ByteSize::from_mib(512);
 
 /// Writes values atomically, where no review is required.
 pub(super) fn write(
@@ -179,7 +182,7 @@ pub(super) fn may_release(
 /// Checks that an org has room for this many more bytes.
 pub(super) fn has_room(state: &State, found: &Namespace, more: u64) -> Result<(), Rejection> {
     let used = state.config.usage.get(&found.org).map_or(0, |usage| usage.bytes);
-    at_most("bytes of values and schemas of an org", used + more, limits::CONFIG_ORG_BYTES.bytes())
+    at_most("bytes of values and schemas of an org", used + more, CONFIG_ORG_BYTES.bytes())
 }
 
 /// Whether a namespace and its org have room for these edits.
@@ -214,7 +217,7 @@ fn fits(
         let proposed = own.and_then(|id| state.config.changes.get(&id)).map_or(0, |change| change.bytes);
         let used = state.config.usage.get(&found.org).map_or(0, |usage| usage.bytes);
         let after = used + (bytes - found.bytes) - proposed;
-        at_most("bytes of values and schemas of an org", after, limits::CONFIG_ORG_BYTES.bytes())?;
+        at_most("bytes of values and schemas of an org", after, CONFIG_ORG_BYTES.bytes())?;
     }
     Ok(())
 }

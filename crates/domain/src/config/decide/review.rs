@@ -3,12 +3,13 @@
 use super::{actor_person, author_of, find_namespace};
 use crate::{
     command::Context,
+    config::decide::change::CONFIG_APPROVALS,
     config::{ConfigRefusal, Reviewers, Who},
     event::{Actor, Role},
     rejection::Rejection,
     state::{Change, Person, Policy, State, WRITERS},
 };
-use holdfast_types::{NamespaceId, PersonId, Timestamp, limits};
+use holdfast_types::{NamespaceId, PersonId, Timestamp};
 
 /// How many approvals a change needs. Where four eyes are asked for that is one at least; and one more than
 /// otherwise, if a token without a user wrote part of it: its holder may be one of the approvers.
@@ -17,7 +18,7 @@ pub(super) fn needed(policy: &Policy, change: &Change) -> u8 {
         return policy.approvals;
     }
     let is_of_nobody = change.writers.iter().any(|by| !matches!(by, Who::Person(_)));
-    (policy.approvals.max(1) + u8::from(is_of_nobody)).min(limits::CONFIG_APPROVALS)
+    (policy.approvals.max(1) + u8::from(is_of_nobody)).min(CONFIG_APPROVALS)
 }
 
 /// How many approvals a change has that count now, and how many it needs.

@@ -1,5 +1,6 @@
 //! Setting schemas, and validating values against them.
 
+use super::{CONFIG_REQUIRED, CONFIG_SCHEMA_WORK, CONFIG_SCHEMAS_READ};
 use super::{find_namespace, one_event, release::has_room};
 use crate::{
     config::{Based, ConfigEvent, ConfigRefusal, Put, Schema, Value},
@@ -8,9 +9,13 @@ use crate::{
     rejection::Rejection,
     state::{Config, Entry, Held, State},
 };
-use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath, limits};
+use holdfast_types::{ConfigKey, EventId, NamespaceId, NamespacePath};
 use std::sync::Arc;
 
+/// Values that are validated against a new schema before it is set.
+const CONFIG_SCHEMA_VALUES: usize = 20_000;
+/// Violations of a schema that one answer lists; the rest is counted.
+const CONFIG_VIOLATIONS: usize = 20;
 /// The approximate steps for checking whether a descendant inherits a value.
 const LOOKED: u64 = 100;
 
@@ -82,10 +87,10 @@ fn listed(broken: &[Broken]) -> String {
 /// Limited to what one response lists, plus a last entry that says there are more.
 fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Broken> {
     let mut broken = Vec::new();
-    let (mut left, mut work, mut looked) = (limits::CONFIG_SCHEMA_VALUES, 0, 0);
+    let (mut left, mut work, mut looked) = (CONFIG_SCHEMA_VALUES, 0, 0);
     let mut waiting = vec![namespace];
     let and_more = |mut broken: Vec<Broken>, why: &str| {
-        broken.truncate(limits::CONFIG_VIOLATIONS);
+        broken.truncate(CONFIG_VIOLATIONS);
         broken.push(Broken {
             place: "and maybe more".into(),
             why: format!("not all values were checked{why}"),
@@ -99,8 +104,8 @@ fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Br
         let inherited = (id == namespace).then(|| config.inherited(id)).into_iter().flatten();
         for (key, value) in found.held().chain(inherited.map(|(_, key, value)| (key, value))) {
             work += schema.work(key, value);
-            let takes_long = work > limits::CONFIG_SCHEMA_WORK;
-            if takes_long || left == 0 || broken.len() >= limits::CONFIG_VIOLATIONS {
+            let takes_long = work > CONFIG_SCHEMA_WORK;
+            if takes_long || left == 0 || broken.len() >= CONFIG_VIOLATIONS {
                 return and_more(broken, if takes_long { " because it would take too long" } else { "" });
             }
             left -= 1;
@@ -108,7 +113,7 @@ fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Br
             broken.extend(violation.map(|violation| Broken { place: place(key), why: violation.why }));
         }
         looked += schema.required().len() as u64;
-        if looked > limits::CONFIG_REQUIRED {
+        if looked > CONFIG_REQUIRED {
             return and_more(broken, "");
         }
         let missing = schema.required().iter().filter(|key| !config.is_there_for_all(id, key));
@@ -118,7 +123,7 @@ fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Br
             |child: &NamespaceId| config.namespaces.get(child).is_some_and(|own| own.schema.is_some());
         waiting.extend(config.children_of(id).filter(|child| !of_own(child)));
     }
-    broken.truncate(limits::CONFIG_VIOLATIONS);
+    broken.truncate(CONFIG_VIOLATIONS);
     broken
 }
 
@@ -229,7 +234,7 @@ fn check_required(
         };
         looked += keys.len() as u64;
         let what = "values that schemas require there and below; take away fewer at once, or move less";
-        at_most(what, looked, limits::CONFIG_REQUIRED)?;
+        at_most(what, looked, CONFIG_REQUIRED)?;
         asked.push((id, path, keys));
     }
     for (id, path, keys) in asked {
@@ -251,7 +256,7 @@ impl Steps {
         self.0 = self.0.saturating_add(more);
         let what = "steps of schemas and their patterns over these values, there and below; \
                     write fewer or shorter ones at once, or move less";
-        at_most(what, self.0, limits::CONFIG_SCHEMA_WORK)
+        at_most(what, self.0, CONFIG_SCHEMA_WORK)
     }
 }
 
@@ -269,7 +274,7 @@ fn fits(
         let mut violations = Vec::new();
         for (key, value) in shown.iter().copied().filter(|(key, _)| is_read(key)) {
             unread += schema.unread();
-            if unread > limits::CONFIG_SCHEMAS_READ {
+            if unread > CONFIG_SCHEMAS_READ {
                 return Err(ConfigRefusal::Unread.into());
             }
             steps.take(schema.work(key, value))?;
@@ -285,8 +290,8 @@ fn fits(
 
 /// As many of them as one answer lists, and how many more there are.
 fn joined(mut violations: Vec<String>) -> String {
-    let more = violations.len().saturating_sub(limits::CONFIG_VIOLATIONS);
-    violations.truncate(limits::CONFIG_VIOLATIONS);
+    let more = violations.len().saturating_sub(CONFIG_VIOLATIONS);
+    violations.truncate(CONFIG_VIOLATIONS);
     let mut text = violations.join("; ");
     if more > 0 {
         text.push_str(&format!("; and {more} more"));

@@ -6,7 +6,7 @@ use holdfast_domain::{
     config::{ChangeStep, ConfigCommand, Edit, Inherits, NamespaceChange, Put, Schema, Settings},
     plan::publishing,
 };
-use holdfast_types::{DurationMs, NamespaceId, RequestId, ValueKind, limits};
+use holdfast_types::{DurationMs, NamespaceId, RequestId, ValueKind};
 use std::sync::Arc;
 
 const PORT: &str = r#"{"properties": {"port": {"type": "integer"}}}"#;
@@ -149,13 +149,16 @@ fn schemas_below_are_asked_within_a_bound() {
     desk.write(shop, &[word(1000)]).expect("all of them read it");
     // Any of them alone would read this.
     let refused = desk.write(shop, &[word(25_000)]).expect_err("everybody else would wait");
-    assert!(matches!(refused, Rejection::TooMany { limit: limits::CONFIG_SCHEMA_WORK, .. }), "{refused}");
+    assert!(
+        matches!(refused, Rejection::TooMany { limit: holdfast_domain::CONFIG_SCHEMA_WORK, .. }),
+        "{refused}"
+    );
 }
 
 /// Gives `shop` children with schemas that are too long to be read for one command.
 fn have_much_to_read(desk: &mut Desk) {
     // A schema that was just set is as one after a start: nothing of it is ready.
-    let long = format!(r#"{{"description": "{}"}}"#, "x".repeat(limits::CONFIG_SCHEMA - 100));
+    let long = format!(r#"{{"description": "{}"}}"#, "x".repeat(holdfast_domain::CONFIG_SCHEMA - 100));
     for letter in ['a', 'b'] {
         let child = desk.namespace(&format!("shop/{letter}"), Settings::default());
         schema(desk, child, &long).expect("a schema");

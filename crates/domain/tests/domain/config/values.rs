@@ -322,7 +322,10 @@ fn what_is_required_below_is_looked_for_within_a_bound() {
     let moved = NamespaceChange { inherits: Some(Inherits::From(other)), ..NamespaceChange::default() };
     let moved = Command::Config(ConfigCommand::SetNamespace { namespace: base, change: moved });
     let refused = desk.world.submit(moved).expect_err("everybody else would wait");
-    assert!(matches!(refused, Rejection::TooMany { limit: limits::CONFIG_REQUIRED, .. }), "{refused}");
+    assert!(
+        matches!(refused, Rejection::TooMany { limit: holdfast_domain::CONFIG_REQUIRED, .. }),
+        "{refused}"
+    );
 }
 
 #[test]

@@ -20,7 +20,7 @@ use holdfast_backup::{
 use holdfast_domain::{codec, view};
 use holdfast_log::Record;
 use holdfast_rt::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
-use holdfast_types::{Epoch, EventId, Index, NodeId, Timestamp, limits};
+use holdfast_types::{DurationMs, Epoch, EventId, Index, NodeId, Timestamp, limits};
 use serde::Serialize;
 use serde_json::json;
 use std::{
@@ -32,6 +32,8 @@ use std::{
     sync::Arc,
 };
 
+/// How long a backup of a running server waits for the commit index to cover all durable entries.
+const COMMIT_NOTE_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The command that separates the backups of several clusters.
 const REPAIR: &str = "holdfast cluster repair-backups --to PLACE --key-file KEY";
 
@@ -191,7 +193,7 @@ async fn wait_until_committed(dir: &Path) -> Result<Option<Index>, Failure> {
         found.map_err(|error| failed(&error, "holdfast log verify --data-dir DIR"))
     };
     let tail = position()?.tail.index;
-    let deadline = tokio::time::Instant::now() + limits::COMMIT_NOTE_WAIT.into();
+    let deadline = tokio::time::Instant::now() + COMMIT_NOTE_WAIT.into();
     while position()?.committed.index < tail {
         if tokio::time::Instant::now() > deadline {
             return Ok(Some(tail));

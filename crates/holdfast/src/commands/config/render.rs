@@ -9,6 +9,7 @@ use super::{
     template::{Text, TextArgs},
 };
 use crate::{
+    commands::WAIT_DEFAULT,
     context::Context,
     failure::Failure,
     files::{self, replace::replace_after},
@@ -155,11 +156,11 @@ async fn notify(args: &RenderArgs, is_pending: &mut bool) -> Result<(), String> 
 async fn run_shell(command: &str) -> Result<(), String> {
     let mut shell = tokio::process::Command::new("/bin/sh");
     let ended = shell.arg("-c").arg(command).stdin(Stdio::null()).kill_on_drop(true).status();
-    match tokio::time::timeout(limits::WAIT_DEFAULT.into(), ended).await {
+    match tokio::time::timeout(WAIT_DEFAULT.into(), ended).await {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(format!("{command:?} ended with {status}")),
         Ok(Err(error)) => Err(format!("{command:?} cannot be run: {error}")),
-        Err(_) => Err(format!("{command:?} timed out after {} and was killed", limits::WAIT_DEFAULT)),
+        Err(_) => Err(format!("{command:?} timed out after {} and was killed", WAIT_DEFAULT)),
     }
 }
 

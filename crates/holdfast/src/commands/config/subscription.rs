@@ -16,6 +16,12 @@ use std::{
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+/// The first wait before a file is written again, or its reader notified again, after that failed; doubles each time,
+/// up to `CONFIG_RETRY_MAX`.
+const CONFIG_AGAIN: DurationMs = DurationMs::from_secs(1);
+/// How long a program has to run before `config exec` reports it healthy.
+const CONFIG_PROVEN: DurationMs = DurationMs::from_secs(10);
+
 /// The options of a client of configuration.
 #[derive(Clone, Debug, Args)]
 pub struct FollowArgs {
@@ -107,7 +113,7 @@ impl Subscription {
             prefix: args.prefix.clone(),
             client: args.client_id.clone().or_else(host_name),
             stays: kind == Kind::Service,
-            quiet: if kind == Kind::Service { limits::CONFIG_PROVEN } else { DurationMs::from_ms(0) },
+            quiet: if kind == Kind::Service { CONFIG_PROVEN } else { DurationMs::from_ms(0) },
             cache,
             bootstrap: args.bootstrap.clone(),
             stale_after: args.stale_after,
@@ -215,7 +221,7 @@ impl Subscription {
 impl FailedUpdate {
     /// The delay before it is retried, unless there are newer values.
     fn delay(&self) -> Duration {
-        let doubled = limits::CONFIG_AGAIN.as_ms() << self.retries.min(16);
+        let doubled = CONFIG_AGAIN.as_ms() << self.retries.min(16);
         Duration::from_millis(doubled.min(limits::CONFIG_RETRY_MAX.as_ms()))
     }
 }

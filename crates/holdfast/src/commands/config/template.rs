@@ -6,13 +6,16 @@ use holdfast_client::{
     Document,
     form::{self, Format, Keys},
 };
-use holdfast_types::{ValueKind, limits};
+use holdfast_types::ValueKind;
 use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig, value::Serde};
 use serde_json::json;
 use std::{
     io,
     path::{Path, PathBuf},
 };
+
+/// Steps that a template takes to write a file.
+const TEMPLATE_STEPS: u64 = 50_000_000;
 
 /// What a file is generated from.
 #[derive(Clone, Debug, Args)]
@@ -62,7 +65,7 @@ impl Text {
         parsed
             .set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build().expect("its own marks"));
         // Ends an endless loop.
-        parsed.set_fuel(Some(limits::TEMPLATE_STEPS));
+        parsed.set_fuel(Some(TEMPLATE_STEPS));
         parsed.add_template_owned(name.clone(), source).map_err(|error| {
             Failure::usage(describe(&name, &error), "correct the template; nothing was written")
         })?;

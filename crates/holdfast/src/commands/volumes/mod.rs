@@ -7,6 +7,7 @@ mod store;
 mod tasks;
 
 use super::{
+    WAIT_DEFAULT,
     confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
     follow,
 };
@@ -202,7 +203,7 @@ impl<'a> Target<'a> {
         event: EventId,
         finished: impl Fn(VolumeRow) -> Option<T>,
     ) -> Result<T, Failure> {
-        let deadline = self.context.deadline(limits::WAIT_DEFAULT);
+        let deadline = self.context.deadline(WAIT_DEFAULT);
         let client = self.context.client.clone().at_least(event);
         let mut progress = Progress::new(self.context.form);
         let look = async || client.read(routes::VOLUME, &self.path()).await;

@@ -9,6 +9,7 @@ use crate::{
     failure::Failure,
     files,
     output::span,
+    roles::identity::ENROL_WAIT,
     roles::{
         host_name,
         identity::{Identity, host_networks, pinned_servers},
@@ -66,7 +67,7 @@ pub(super) async fn run(join: &Join<'_>) -> Result<Identity, Failure> {
         host_networks: Some(host_networks(join.args.instances.instance_range)),
         credential: Some(pending.credential.clone()),
     };
-    check_server(&pending.servers, join.global.timeout.unwrap_or(limits::ENROL_WAIT).into()).await?;
+    check_server(&pending.servers, join.global.timeout.unwrap_or(ENROL_WAIT).into()).await?;
     store(&path, &pending)?;
     let enrolled = Identity::enrol_at(&pending.servers, &request, &join.machine.identity()).await;
     let identity = enrolled.map_err(|failure| with_name_hint(failure, &request.name))?;

@@ -10,7 +10,10 @@ use holdfast_types::{DurationMs, limits};
 use std::{path::Path, time::Duration};
 use tokio::time::Instant;
 
-/// Waits until all roles of the node send heartbeats, and then for up to [`limits::JOIN_LINKS`] until its links to other
+/// How long it then waits for the links to other hosts, of which some may be down.
+const JOIN_LINKS: DurationMs = DurationMs::from_secs(10);
+
+/// Waits until all roles of the node send heartbeats, and then for up to [`JOIN_LINKS`] until its links to other
 /// hosts are up. A host that is down keeps no other from joining.
 pub(super) async fn wait(
     identity: &Identity,
@@ -32,7 +35,7 @@ pub(super) async fn wait(
                 why = format!("it is {}", node.state);
             }
             Ok(node) => {
-                let by = *links_by.get_or_insert(Instant::now() + Duration::from(limits::JOIN_LINKS));
+                let by = *links_by.get_or_insert(Instant::now() + Duration::from(JOIN_LINKS));
                 // A link is listed once it was probed.
                 let is_linked = !node.links.is_empty() && node.links.iter().all(Link::is_up);
                 if is_linked || node.overlay_error.is_some() || Instant::now() >= by.min(deadline) {

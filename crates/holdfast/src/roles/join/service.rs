@@ -3,7 +3,7 @@
 //! The package starts `holdfast.service`, a cluster of one machine, which holds the same ports. It is turned off only if
 //! it was never used, and only after the enrolment has succeeded. Its data stays: the node has a directory of its own.
 
-use super::{Join, enrol, ready};
+use super::{JOIN_READY, Join, enrol, ready};
 use crate::{
     args::{Cli, Global},
     context::{Context, DEFAULT_SERVER},
@@ -12,7 +12,6 @@ use crate::{
 };
 use clap::{ArgMatches, CommandFactory as _, parser::ValueSource};
 use holdfast_api::{Code, routes};
-use holdfast_types::limits;
 use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -97,7 +96,7 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
     }
     systemctl(&["enable", UNIT])?;
     systemctl(&["restart", UNIT])?;
-    let within = join.global.timeout.unwrap_or(limits::JOIN_READY);
+    let within = join.global.timeout.unwrap_or(JOIN_READY);
     let node = ready::wait(&identity, &join.machine.data_dir, within).await?;
     join.global.form().print(&node, || output::raw(format!("{}\n", ready::text(&node)).as_bytes()));
     Ok(())

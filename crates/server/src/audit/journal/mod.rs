@@ -20,9 +20,10 @@ use super::{
     recovery::load,
     segments::{self, ChainReader, NAME, NEXT, Start},
 };
+use crate::audit::reading::JOURNAL_PAGE;
 use holdfast_api::{AuditRequest, AuditType, Outcome};
 use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
-use holdfast_types::{Timestamp, hex, limits};
+use holdfast_types::{Timestamp, hex};
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -30,6 +31,13 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+
+/// One segment of the journal; past that it is sealed and a new one begins.
+const JOURNAL_SEGMENT: u64 = 4 << 20;
+/// Lines of the journal that are kept in memory for readers.
+pub(super) const JOURNAL_RECENT: usize = 512;
+/// See `JOURNAL_PAGE`.
+const JOURNAL_PAGE_BYTES: usize = 1 << 20;
 
 /// Why the journal cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -278,7 +286,7 @@ impl Journal {
             self.repair(end)?;
             // A segment after lost lines is kept short, so that everything before it can be moved away soon.
             let is_loss_recorded = end.start.lost.is_some() && end.length > 0 && end.unrecorded.is_none();
-            if end.length >= limits::JOURNAL_SEGMENT || is_loss_recorded {
+            if end.length >= JOURNAL_SEGMENT || is_loss_recorded {
                 self.seal(end)?;
             }
             let noted = end.unrecorded.clone().map(|reason| (at, position, file_problem(reason)));
@@ -324,7 +332,7 @@ impl Journal {
         (end.length, end.is_broken, end.unrecorded) = (length, false, None);
         (end.entries, end.chain) = (seq, chain);
         end.recent.extend(entries);
-        while end.recent.len() > limits::JOURNAL_RECENT {
+        while end.recent.len() > JOURNAL_RECENT {
             end.recent.pop_front();
         }
         // The head file only helps the next start; a durable line is not refused for it.
@@ -393,11 +401,11 @@ impl Journal {
 fn page(entries: impl Iterator<Item = Arc<Entry>>) -> Vec<Arc<Entry>> {
     let mut size = 0;
     entries
-        .take(limits::JOURNAL_PAGE)
+        .take(JOURNAL_PAGE)
         .take_while(|entry| {
             let before = size;
             size += serde_json::to_string(entry.as_ref()).map_or(0, |text| text.len());
-            before < limits::JOURNAL_PAGE_BYTES
+            before < JOURNAL_PAGE_BYTES
         })
         .collect()
 }
@@ -412,7 +420,7 @@ fn lines_after(content: &[u8], seq: u64, path: &Path) -> Result<Vec<Arc<Entry>>,
         if entry.seq > seq {
             found.push(Arc::new(entry));
         }
-        if found.len() >= limits::JOURNAL_PAGE {
+        if found.len() >= JOURNAL_PAGE {
             break;
         }
     }

@@ -1,4 +1,6 @@
+use super::JOURNAL_SEGMENT;
 use super::*;
+use crate::audit::entry::JOURNAL_TEXT;
 use holdfast_api::{AuditRequest, AuditType, Outcome};
 use holdfast_rt::{Fault, Operation, SimDisk};
 use holdfast_types::EventId;
@@ -135,7 +137,7 @@ fn sealing_that_fails_at_any_step_is_gone_on_with() {
     for step in 1..10 {
         let (sim, disk) = disk(step);
         let (journal, _) = open(&disk);
-        while journal.end.lock().length < limits::JOURNAL_SEGMENT {
+        while journal.end.lock().length < JOURNAL_SEGMENT {
             fill(&journal, journal.last().0 + 1);
         }
         let (last, _) = journal.last();
@@ -211,11 +213,11 @@ fn what_a_start_cuts_off_is_told_by_the_next_line() {
 fn a_long_text_is_cut_and_says_so() {
     let (_, disk) = disk(1);
     let (journal, _) = open(&disk);
-    let long = Note { reason: "ü".repeat(limits::JOURNAL_TEXT), ..note("one") };
+    let long = Note { reason: "ü".repeat(JOURNAL_TEXT), ..note("one") };
     journal.append(Timestamp::from_ms(1), SEEN, long).expect("written");
     let mut reason = String::new();
     Journal::read(disk.as_ref(), Path::new(DIR), |entry| reason = entry.reason).expect("sound");
-    assert!(reason.len() < limits::JOURNAL_TEXT + 40 && reason.ends_with("(8192 bytes)"), "{reason}");
+    assert!(reason.len() < JOURNAL_TEXT + 40 && reason.ends_with("(8192 bytes)"), "{reason}");
 }
 
 /// The size of a segment as the tests see it: as many lines as fit.
@@ -283,7 +285,7 @@ fn a_crash_at_any_step_of_sealing_loses_nothing() {
         let (sim, disk) = disk(step);
         let (journal, _) = open(&disk);
         fill(&journal, 1);
-        while journal.end.lock().length < limits::JOURNAL_SEGMENT {
+        while journal.end.lock().length < JOURNAL_SEGMENT {
             fill(&journal, journal.last().0 + 1);
         }
         let (last, _) = journal.last();

@@ -8,6 +8,9 @@ use holdfast_types::{EventId, RequestId, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// Lines in one page of a member's journal, and their approximate size.
+pub(super) const JOURNAL_PAGE: usize = 500;
+
 /// The filter of a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Filter {
@@ -114,7 +117,7 @@ fn after(
     limit: usize,
     filter: &Filter,
 ) -> Result<JournalPage, JournalError> {
-    let limit = limit.clamp(1, limits::JOURNAL_PAGE);
+    let limit = limit.clamp(1, JOURNAL_PAGE);
     let (end, _) = journal.last();
     let mut page = JournalPage { reached: seq, end, ..JournalPage::default() };
     let mut scanned = 0;
@@ -143,14 +146,14 @@ fn after(
 
 /// The last matching lines, within the search limit of one page.
 fn last(journal: &Arc<Journal>, limit: usize, filter: &Filter) -> Result<JournalPage, JournalError> {
-    let limit = limit.clamp(1, limits::JOURNAL_PAGE);
+    let limit = limit.clamp(1, JOURNAL_PAGE);
     let (end, _) = journal.last();
     let window = if *filter == Filter::default() { limit } else { limits::AUDIT_SCAN };
     let mut rows = Vec::new();
     let start = end.saturating_sub(window as u64);
     let mut seq = start;
     loop {
-        let mut page = after(journal, seq, limits::JOURNAL_PAGE, filter)?;
+        let mut page = after(journal, seq, JOURNAL_PAGE, filter)?;
         rows.append(&mut page.rows);
         rows.drain(..rows.len().saturating_sub(limit));
         seq = page.reached;

@@ -7,18 +7,26 @@
 //!
 //! Confirmed actions do not use this queue: see [`Audit::write`].
 
+use super::{AUDIT_QUEUE, CONFIRMATIONS};
 use super::{
     entry::{LogPosition, Note},
     flood::{Floods, Verdict},
     journal::{Files, Journal, JournalError},
 };
-use crate::core::Core;
+use crate::{core::Core, http::confirmation::CONFIRMATION_LIFE};
 use holdfast_api::{AuditMore, AuditRequest, AuditType, Outcome};
-use holdfast_types::{NodeId, Timestamp, limits};
+use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
+
+/// Attempts that are written and made durable at once.
+const AUDIT_BATCH: usize = 256;
+/// How long a response waits for its attempt to be recorded.
+const AUDIT_WAIT: DurationMs = DurationMs::from_secs(2);
+/// The interval for checking expired flood windows, expired explanations, and free disk space.
+const AUDIT_TICK: DurationMs = DurationMs::from_ms(500);
 
 /// An attempt to be recorded.
 #[derive(Clone, Debug)]
@@ -110,7 +118,7 @@ impl Audit {
         journal: Result<Arc<Journal>, JournalError>,
         node: Option<NodeId>,
     ) -> (Self, mpsc::Receiver<Queued>) {
-        let (queue, queued) = mpsc::channel(limits::AUDIT_QUEUE);
+        let (queue, queued) = mpsc::channel(AUDIT_QUEUE);
         let inner = Inner { journal, node, queue, state: Mutex::default() };
         (Self(Arc::new(inner)), queued)
     }
@@ -163,7 +171,7 @@ impl Audit {
             written: state.written.clone(),
             counted: state.counted,
             lost: state.lost_total,
-            queued: limits::AUDIT_QUEUE - self.0.queue.capacity(),
+            queued: AUDIT_QUEUE - self.0.queue.capacity(),
             is_writable: state.error.is_none() && self.0.journal.is_ok(),
             missing: state.files.missing,
             taken: state.files.taken,
@@ -207,7 +215,7 @@ impl Audit {
             return;
         }
         // After the timeout it is still queued, or counted as lost.
-        let _late = tokio::time::timeout(Duration::from(limits::AUDIT_WAIT), waiting).await;
+        let _late = tokio::time::timeout(Duration::from(AUDIT_WAIT), waiting).await;
     }
 
     /// Queues an attempt without waiting. If the journal is broken, the attempt is counted.
@@ -242,7 +250,7 @@ impl Audit {
             let explained = &mut self.0.state.lock().explained;
             let oldest = explained.iter().min_by_key(|(_, it)| it.until).map(|(token, _)| *token);
             explained.insert(token, Explained { note, until });
-            oldest.filter(|_| explained.len() > limits::CONFIRMATIONS)
+            oldest.filter(|_| explained.len() > CONFIRMATIONS)
         };
         oldest.inspect(|oldest| self.abandon(core, oldest));
     }
@@ -303,14 +311,14 @@ fn merge(one: AuditMore, other: AuditMore) -> AuditMore {
 impl Recorder {
     /// Writes attempts and checks the journal's files until shutdown; then writes everything that is left.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut ticks = tokio::time::interval(limits::AUDIT_TICK.into());
+        let mut ticks = tokio::time::interval(AUDIT_TICK.into());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let mut queued = Vec::new();
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => break,
-                got = self.queue.recv_many(&mut queued, limits::AUDIT_BATCH) => {
+                got = self.queue.recv_many(&mut queued, AUDIT_BATCH) => {
                     if got == 0 {
                         break;
                     }
@@ -322,7 +330,7 @@ impl Recorder {
         self.queue.close();
         loop {
             let mut queued = Vec::new();
-            if self.queue.recv_many(&mut queued, limits::AUDIT_BATCH).await == 0 {
+            if self.queue.recv_many(&mut queued, AUDIT_BATCH).await == 0 {
                 break;
             }
             self.process(queued, Some(self.core.now())).await;
@@ -411,7 +419,7 @@ impl Recorder {
             state.explained.iter().filter(|(_, it)| is_over(it)).map(|(token, _)| *token).collect();
         let taken = over.iter().filter_map(|token| state.explained.remove(token));
         let why = match now {
-            Some(_) => format!("it was explained and not confirmed within {}", limits::CONFIRMATION_LIFE),
+            Some(_) => format!("it was explained and not confirmed within {}", CONFIRMATION_LIFE),
             None => "it was explained and not confirmed before the server stopped".to_owned(),
         };
         taken.map(|Explained { note, .. }| Note { reason: why.clone(), ..note }).collect()

@@ -1,4 +1,7 @@
 use super::*;
+use crate::{
+    audit::CONFIRMATIONS, audit::FLOOD_LINES, audit::FLOOD_WINDOW, http::confirmation::CONFIRMATION_LIFE,
+};
 use holdfast_log::MemoryLog;
 use holdfast_rt::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
 use holdfast_types::DurationMs;
@@ -80,18 +83,18 @@ async fn many_attempts_share_a_sync_and_each_is_durable_when_it_is_answered() {
 #[tokio::test]
 async fn a_flood_ends_in_one_line_when_its_window_closes_or_the_server_stops() {
     let world = World::start();
-    for _ in 0..limits::FLOOD_LINES + 3 {
+    for _ in 0..FLOOD_LINES + 3 {
         world.record("nobody", Some("10.0.0.1")).await;
     }
-    assert_eq!(world.lines().len() as u64, limits::FLOOD_LINES);
+    assert_eq!(world.lines().len() as u64, FLOOD_LINES);
     assert_eq!(world.audit.metrics().counted, 3);
-    world.clock.advance(limits::FLOOD_WINDOW);
+    world.clock.advance(FLOOD_WINDOW);
     let last =
         |lines: &[(AuditType, String, String)]| lines.last().is_some_and(|line| line.0 == AuditType::More);
     world.until("the window closes", last).await;
     let (_, _, reason) = world.lines().pop().expect("a line");
     assert!(reason.starts_with("and 3 more from 10.0.0.1 between 2025-"), "{reason}");
-    for _ in 0..limits::FLOOD_LINES + 1234 {
+    for _ in 0..FLOOD_LINES + 1234 {
         world.record("nobody", Some("10.0.0.1")).await;
     }
     world.stop.cancel();
@@ -99,7 +102,7 @@ async fn a_flood_ends_in_one_line_when_its_window_closes_or_the_server_stops() {
     running.await.expect("it ends well");
     let mut reasons = Vec::new();
     Journal::read(&disk, Path::new(DIR), |entry| reasons.push(entry.reason)).expect("sound");
-    assert_eq!(reasons.len() as u64, 2 * limits::FLOOD_LINES + 2);
+    assert_eq!(reasons.len() as u64, 2 * FLOOD_LINES + 2);
     assert!(reasons.last().expect("a line").starts_with("and 1,234 more"), "{reasons:?}");
 }
 
@@ -108,12 +111,12 @@ async fn what_was_explained_and_never_confirmed_is_abandoned() {
     let world = World::start();
     let note =
         |actor: &str| Note::new(AuditType::Abandoned, actor, AuditRequest::default(), Outcome::NotExecuted);
-    let until = world.clock.now().plus(limits::CONFIRMATION_LIFE);
+    let until = world.clock.now().plus(CONFIRMATION_LIFE);
     world.audit.add_explained(&world.core, [1; 32], note("ann"), until);
     world.audit.add_explained(&world.core, [2; 32], note("bob"), until);
     world.audit.add_explained(&world.core, [3; 32], note("vic"), until.plus(DurationMs::from_secs(1000)));
     world.audit.forget_explained(&[2; 32]);
-    world.clock.advance(limits::CONFIRMATION_LIFE);
+    world.clock.advance(CONFIRMATION_LIFE);
     world.until("it is over", |lines| lines.len() == 1).await;
     let (kind, actor, reason) = world.lines().remove(0);
     assert_eq!((kind, actor.as_str()), (AuditType::Abandoned, "ann"));
@@ -174,11 +177,11 @@ async fn after_a_failed_sync_nothing_is_written_until_the_disk_does_what_it_is_a
 #[tokio::test]
 async fn a_count_that_the_disk_refuses_is_not_lost() {
     let world = World::start();
-    for _ in 0..limits::FLOOD_LINES + 1234 {
+    for _ in 0..FLOOD_LINES + 1234 {
         world.record("nobody", Some("10.0.0.1")).await;
     }
     world.disk.set_capacity(Some(world.disk.used()));
-    world.clock.advance(limits::FLOOD_WINDOW);
+    world.clock.advance(FLOOD_WINDOW);
     for _ in 0..1000 {
         if world.audit.metrics().lost > 0 {
             break;
@@ -197,22 +200,22 @@ async fn a_count_that_the_disk_refuses_is_not_lost() {
 async fn whoever_has_one_thing_after_the_other_explained_is_bounded_and_counted() {
     let world = World::start();
     let note = || Note::new(AuditType::Abandoned, "ann", AuditRequest::default(), Outcome::NotExecuted);
-    let until = world.clock.now().plus(limits::CONFIRMATION_LIFE);
-    let many = limits::CONFIRMATIONS as u64 + limits::FLOOD_LINES + 7;
+    let until = world.clock.now().plus(CONFIRMATION_LIFE);
+    let many = CONFIRMATIONS as u64 + FLOOD_LINES + 7;
     for nth in 0..many {
         let mut token = [0; 32];
         token[..8].copy_from_slice(&nth.to_be_bytes());
         world.audit.add_explained(&world.core, token, note(), until);
     }
-    assert_eq!(world.audit.0.state.lock().explained.len(), limits::CONFIRMATIONS);
-    world.until("they are written", |lines| lines.len() as u64 >= limits::FLOOD_LINES).await;
+    assert_eq!(world.audit.0.state.lock().explained.len(), CONFIRMATIONS);
+    world.until("they are written", |lines| lines.len() as u64 >= FLOOD_LINES).await;
     for _ in 0..1000 {
         if world.audit.metrics().counted == 7 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!((world.lines().len() as u64, world.audit.metrics().counted), (limits::FLOOD_LINES, 7));
+    assert_eq!((world.lines().len() as u64, world.audit.metrics().counted), (FLOOD_LINES, 7));
     assert!(world.lines().iter().all(|(_, _, reason)| reason.contains("too many others")));
 }
 

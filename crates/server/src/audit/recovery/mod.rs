@@ -15,8 +15,9 @@ use super::{
     journal::{Files, Journal, JournalError, Tail, Verified, describe_missing},
     segments::{self, ChainReader, NAME, NEXT, Start},
 };
+use crate::audit::journal::JOURNAL_RECENT;
 use holdfast_rt::{Disk, DiskError};
-use holdfast_types::{hex, limits};
+use holdfast_types::hex;
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
 /// What is left of a segment that was moved away.
@@ -191,7 +192,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     let mut recent = VecDeque::new();
     let mut keep = |entry| {
         recent.push_back(Arc::new(entry));
-        if recent.len() > limits::JOURNAL_RECENT {
+        if recent.len() > JOURNAL_RECENT {
             recent.pop_front();
         }
     };

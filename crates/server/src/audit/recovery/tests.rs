@@ -1,5 +1,8 @@
 use super::*;
-use crate::audit::{LogPosition, Note};
+use crate::{
+    audit::journal::JOURNAL_RECENT,
+    audit::{LogPosition, Note},
+};
 use holdfast_api::{AuditRequest, AuditType, Outcome};
 use holdfast_rt::{Fault, SimDisk};
 use holdfast_types::Timestamp;
@@ -131,7 +134,7 @@ fn fm_m2_a_file_that_cannot_be_written_anew_refuses_what_rests_on_it() {
 /// More than memory has, copied and emptied as `copytruncate` does it.
 #[test]
 fn fm_m2_lines_that_are_gone_are_named_until_they_are_put_back_or_moved_away() {
-    const MANY: u64 = limits::JOURNAL_RECENT as u64 + 100;
+    const MANY: u64 = JOURNAL_RECENT as u64 + 100;
     let (world, journal) = World::with(MANY);
     let copy = world.disk.read(&world.path).expect("there");
     world.sim.damage(&world.path, Vec::clear);
@@ -214,7 +217,7 @@ fn fm_m2_a_start_says_which_lines_are_gone_and_goes_on() {
 #[test]
 fn fm_m2_a_kill_at_any_step_leaves_a_journal_that_opens_and_knows_what_it_lacks() {
     let (mut lost, mut whole) = (0, 0);
-    let many = limits::JOURNAL_RECENT as u64 + 100;
+    let many = JOURNAL_RECENT as u64 + 100;
     let ways = [(WAYS[0], 3), (WAYS[1], 3), (WAYS[5], 3), (WAYS[6], 3), (WAYS[5], many)];
     for ((way, take), lines) in ways {
         for step in 1..40 {

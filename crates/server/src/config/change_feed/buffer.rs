@@ -6,7 +6,7 @@
 use super::reader::{Position, TopicKey};
 use bytes::Bytes;
 use holdfast_api::ConfigNews;
-use holdfast_types::{EventId, limits};
+use holdfast_types::EventId;
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -17,6 +17,11 @@ use std::{
     },
 };
 use tokio::{sync::watch, time::Instant};
+
+/// Updates of one namespace that are cached for lagging watches.
+const CONFIG_NEWS_KEPT: usize = 64;
+/// Bytes of all cached updates; beyond that, lagging watches read the log.
+const CONFIG_NEWS_MEMORY: usize = 64 << 20;
 
 /// An encoded change.
 #[derive(Clone, Debug)]
@@ -144,7 +149,7 @@ impl Topic {
                 continue;
             }
             buffer.recent.push_back(Buffered { event: news.event, message, since: Instant::now() });
-            if buffer.recent.len() > limits::CONFIG_NEWS_KEPT {
+            if buffer.recent.len() > CONFIG_NEWS_KEPT {
                 self.drop_oldest(&mut buffer);
             }
         }
@@ -226,7 +231,7 @@ impl Drop for Topic {
 impl Memory {
     /// Reserves memory if there is enough.
     fn reserve(&self, bytes: usize) -> bool {
-        let most = limits::CONFIG_NEWS_MEMORY;
+        let most = CONFIG_NEWS_MEMORY;
         let more = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= most);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }

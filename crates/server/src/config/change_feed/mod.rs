@@ -40,6 +40,9 @@ use tokio::{
     time::{Instant, MissedTickBehavior},
 };
 
+/// Watches that read the log at the same time.
+const CONFIG_CATCH_UPS: usize = 4;
+
 /// Starts watches. Nothing runs while there are none.
 #[derive(Clone)]
 pub(crate) struct ChangeFeed(Arc<Shared>);
@@ -84,7 +87,7 @@ impl ChangeFeed {
             core,
             topics: Mutex::default(),
             memory: Arc::default(),
-            catching_up: Semaphore::new(limits::CONFIG_CATCH_UPS),
+            catching_up: Semaphore::new(CONFIG_CATCH_UPS),
             unsubscribed: Arc::default(),
             permissions_version: AtomicU64::new(0),
             sent: AtomicU64::new(0),

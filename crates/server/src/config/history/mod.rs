@@ -17,6 +17,10 @@ use holdfast_domain::{
 use holdfast_types::{ConfigKey, EventId, NamespaceId, limits};
 use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
+/// Approximate bytes of values in one page of a list; at least one value.
+pub(crate) const CONFIG_PAGE_BYTES: u64 = 4 << 20;
+/// Events read for one page of historical values.
+const CONFIG_PAST_EVENTS: usize = 64;
 /// Gaps up to this many events are read over, which is cheaper than another read.
 const NEAR: u64 = 64;
 
@@ -368,7 +372,7 @@ impl HistoricView<'_> {
             if self.past.current_value(&version).is_none() {
                 read.insert(version.row.held);
             }
-            let full = bytes > limits::CONFIG_PAGE_BYTES || read.len() > limits::CONFIG_PAST_EVENTS;
+            let full = bytes > CONFIG_PAGE_BYTES || read.len() > CONFIG_PAST_EVENTS;
             if page.len() == limit || (full && !page.is_empty()) {
                 more = true;
                 break;

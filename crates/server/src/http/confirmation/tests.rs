@@ -1,6 +1,7 @@
 //! Confirmations behind a real listener: one act, the production layers, the real client.
 
 use super::*;
+use crate::{audit::CONFIRMATIONS, audit::FLOOD_LINES};
 use crate::{
     audit::Journal,
     http::{
@@ -295,13 +296,13 @@ async fn a_service_principal_confirms_what_its_scopes_name_and_nothing_else() {
 #[tokio::test]
 async fn whoever_is_turned_away_again_and_again_does_not_fill_the_journal() {
     let world = World::start().await;
-    for _ in 0..limits::FLOOD_LINES + 10 {
+    for _ in 0..FLOOD_LINES + 10 {
         world.confirm("robot", "no such token", &body()).await.expect_err("no scope");
     }
-    assert_eq!(world.journal().len() as u64, limits::FLOOD_LINES);
+    assert_eq!(world.journal().len() as u64, FLOOD_LINES);
     // An attempt by another user is still recorded.
     world.confirm("ann", "no such token", &body()).await.expect_err("no token");
-    assert_eq!(world.journal().len() as u64, limits::FLOOD_LINES + 1);
+    assert_eq!(world.journal().len() as u64, FLOOD_LINES + 1);
 }
 
 #[tokio::test]
@@ -440,7 +441,7 @@ async fn tokens_are_bounded_for_each_and_for_all() {
     let world = World::start().await;
     let first = world.explain("ann", &body()).await.token;
     let second = world.explain("ann", &body()).await.token;
-    for _ in 0..limits::CONFIRMATIONS_PER_ACTOR - 1 {
+    for _ in 0..CONFIRMATIONS_PER_ACTOR - 1 {
         world.explain("ann", &body()).await;
     }
     let gone = world.confirm("ann", &first, &body()).await.expect_err("the oldest made place");
@@ -450,17 +451,17 @@ async fn tokens_are_bounded_for_each_and_for_all() {
     let bob = world.explain("bob", &body()).await.token;
     // A user with many tokens may have the full number explained with each.
     let given = |nth: usize| Token {
-        actor: Actor::Token(TokenId::from_u128((1000 + nth / limits::CONFIRMATIONS_PER_ACTOR) as u128)),
+        actor: Actor::Token(TokenId::from_u128((1000 + nth / CONFIRMATIONS_PER_ACTOR) as u128)),
         request: [0; 32],
         bound: Value::Null,
         number: 0,
         made: Instant::now(),
         at: START,
     };
-    for nth in 0..2 * limits::CONFIRMATIONS {
+    for nth in 0..2 * CONFIRMATIONS {
         world.http.confirmations.give(&format!("act_{nth}"), given(nth));
     }
-    assert_eq!(world.http.confirmations.lock().tokens.len(), limits::CONFIRMATIONS);
+    assert_eq!(world.http.confirmations.lock().tokens.len(), CONFIRMATIONS);
     let command = Command::Token(TokenCommand::Create {
         org: OrgId::from_u128(1),
         role: Role::Owner,

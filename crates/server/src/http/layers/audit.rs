@@ -334,7 +334,10 @@ pub(crate) fn audit_request(request: &crate::http::extract::RawRequest) -> holdf
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::{ApiError, confirmation::tests::World, operation_by_path};
+    use crate::{
+        audit::FLOOD_LINES,
+        http::{ApiError, confirmation::tests::World, operation_by_path},
+    };
     use axum::{http::header, response::IntoResponse};
 
     /// A write that another member has to answer, when it is known here already: it is not authorized yet.
@@ -366,13 +369,13 @@ mod tests {
         let strangers = Some("unknown sources".to_owned());
         assert_eq!(of_failure(&world.http, None), strangers);
         assert_eq!(of_failure(&world.http, Some("hf_guessed")), strangers);
-        for _ in 0..limits::FLOOD_LINES + 7 {
+        for _ in 0..FLOOD_LINES + 7 {
             drop(watched(&world.http, None));
         }
         for _ in 0..1000 {
             let figures = world.http.audit.metrics();
             // What is written is counted when it is, which may be later.
-            if figures.counted == 7 && figures.written.get("abandoned") == Some(&limits::FLOOD_LINES) {
+            if figures.counted == 7 && figures.written.get("abandoned") == Some(&FLOOD_LINES) {
                 return;
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;

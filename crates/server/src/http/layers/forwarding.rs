@@ -33,6 +33,14 @@ use holdfast_types::{DurationMs, NodeId, RequestId, limits};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How long a write waits for a leader while there is none.
+pub(crate) const LEADER_WAIT: DurationMs = DurationMs::from_secs(2);
+/// How long a member waits for the answer to a request that it forwarded to the leader.
+const FORWARD_WAIT: DurationMs = DurationMs::from_secs(30);
+/// The timeout for a majority to confirm leadership.
+pub(crate) const LINEARIZABLE_WAIT: DurationMs = DurationMs::from_secs(2);
+/// A member that has not heard from a leader for this long answers only requests that accept stale data.
+pub const STALE_AFTER: DurationMs = DurationMs::from_secs(10);
 /// The interval in which a leader is looked for during an election.
 const LOOK: Duration = Duration::from_millis(10);
 /// How long a read waits at a server that does not know how old its data is. After a start or a pause it has asked the
@@ -87,7 +95,7 @@ pub(crate) fn is_here(http: &Http, operation: &Declared, request: &Request) -> b
 }
 
 fn is_recent(age: Option<Duration>) -> bool {
-    age.is_some_and(|age| age <= Duration::from(limits::STALE_AFTER))
+    age.is_some_and(|age| age <= Duration::from(STALE_AFTER))
 }
 
 /// The age of the data, if it is too old for reads without `?consistency`: clients that wait for changes should ask
@@ -128,7 +136,7 @@ async fn try_leader(http: &Http, cluster: &Cluster, parts: &Parts) -> Option<Res
     let may_forward = is_plain && !http.core.leads() && parts.extensions.get::<Forwarded>().is_none();
     let leader = cluster.leader().filter(|_| may_forward)?;
     let ask = ask(cluster, parts, Bytes::new());
-    let answer = cluster.forward(leader.node, &leader.member, ask, limits::LEADER_WAIT.into()).await;
+    let answer = cluster.forward(leader.node, &leader.member, ask, LEADER_WAIT.into()).await;
     answer.ok().map(response).filter(|answer| !answer.status().is_server_error())
 }
 
@@ -201,8 +209,8 @@ async fn read(
         Freshness::Leader => Err(no_leader("this member does not lead")),
         Freshness::Linearizable => {
             let asked = cluster.log().linearizable();
-            let confirmed = tokio::time::timeout(limits::LINEARIZABLE_WAIT.into(), asked).await;
-            let wait = limits::LINEARIZABLE_WAIT;
+            let confirmed = tokio::time::timeout(LINEARIZABLE_WAIT.into(), asked).await;
+            let wait = LINEARIZABLE_WAIT;
             let why = match confirmed {
                 Ok(Ok(event)) => match http.core.wait_for(event).await {
                     Ok(()) => return here(request),
@@ -264,7 +272,7 @@ async fn to_leader(
     if http.core.leads() {
         return here(request);
     }
-    let deadline = Instant::now() + Duration::from(limits::LEADER_WAIT);
+    let deadline = Instant::now() + Duration::from(LEADER_WAIT);
     let forwarded = request.extensions().get::<Forwarded>().copied();
     let wants_redirect = request.headers().get(at::HOLDFAST_FORWARD).is_some_and(|wish| wish == "redirect");
     let (parts, body) = request.into_parts();
@@ -288,7 +296,7 @@ async fn to_leader(
                 return redirect(&leader, &parts.uri).map(|response| Way::Answered(Box::new(response)));
             }
             (Some(leader), None) => {
-                let wait = limits::FORWARD_WAIT.into();
+                let wait = FORWARD_WAIT.into();
                 match cluster.forward(leader.node, &leader.member, ask.clone(), wait).await {
                     Ok(answer) => return Ok(Way::Answered(Box::new(response(answer)))),
                     // It certainly did not arrive, and another server may lead soon.
@@ -319,7 +327,7 @@ pub(crate) async fn to_member(
     }
     let member = cluster.log().status().members.get(&node).cloned().unwrap_or_default();
     let ask = ask(cluster, &request.parts, request.body.clone());
-    let answer = cluster.forward(node, &member, ask, limits::FORWARD_WAIT.into()).await;
+    let answer = cluster.forward(node, &member, ask, FORWARD_WAIT.into()).await;
     let id = if in_log { request.id() } else { None };
     answer.map(response).map_err(|error| lost(&Leader { node, member }, &error, id))
 }

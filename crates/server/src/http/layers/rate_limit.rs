@@ -6,7 +6,7 @@ use crate::{
 };
 use holdfast_api::{Code, Problem};
 use holdfast_domain::Actor;
-use holdfast_types::{DurationMs, NodeId, PersonId, Timestamp, limits};
+use holdfast_types::{DurationMs, NodeId, PersonId, Timestamp};
 use std::{
     collections::BTreeMap,
     net::IpAddr,
@@ -17,6 +17,25 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
+
+/// Failed logins within [`LOGIN_WINDOW`] per known device, and per name and address; further logins from there are
+/// throttled.
+pub const LOGIN_FAILURES: u32 = 10;
+/// Failed logins within [`LOGIN_WINDOW`] per address; then unknown devices at that address are throttled.
+const LOGIN_FAILURES_PER_ADDRESS: u32 = 50;
+/// Failed logins within [`LOGIN_WINDOW`] per name; then the name is throttled on unknown devices. This allows 10
+/// million guesses a year against passwords of at least `PASSWORD_SHORTEST` characters.
+pub const LOGIN_FAILURES_PER_NAME: u32 = 100;
+/// The window in which failed logins are counted.
+pub const LOGIN_WINDOW: DurationMs = DurationMs::from_secs(300);
+/// Names, addresses and devices whose failed logins are counted; past it those with the fewest are forgotten.
+const LOGIN_COUNTED: usize = 10_000;
+/// Callers tracked by the rate limiter; beyond that the least recently active is evicted.
+const ASKERS_COUNTED: usize = 10_000;
+/// Changes of one node's key or endpoint that are recorded without delay.
+pub const OVERLAY_ANNOUNCE_BURST: u64 = 10;
+/// The interval of further ones. Each is an event, and a new plan for every node.
+pub const OVERLAY_ANNOUNCE_EVERY: DurationMs = DurationMs::from_secs(60);
 
 /// Failed logins, and the number of logins by outcome.
 ///
@@ -46,9 +65,9 @@ enum Counter {
 impl Counter {
     const fn limit(&self) -> u32 {
         match self {
-            Self::Device(_) | Self::Member(_) | Self::NameFrom(..) => limits::LOGIN_FAILURES,
-            Self::Address(_) | Self::Provider(_) => limits::LOGIN_FAILURES_PER_ADDRESS,
-            Self::Name(_) => limits::LOGIN_FAILURES_PER_NAME,
+            Self::Device(_) | Self::Member(_) | Self::NameFrom(..) => LOGIN_FAILURES,
+            Self::Address(_) | Self::Provider(_) => LOGIN_FAILURES_PER_ADDRESS,
+            Self::Name(_) => LOGIN_FAILURES_PER_NAME,
         }
     }
 }
@@ -132,18 +151,18 @@ struct Failures(BTreeMap<Counter, (Instant, u32)>);
 impl Failures {
     /// Adds a failure to each counter, or returns how long to wait.
     fn count(&mut self, all: &[Counter], now: Instant) -> Option<Duration> {
-        let window = Duration::from(limits::LOGIN_WINDOW);
+        let window = Duration::from(LOGIN_WINDOW);
         let left = |since: Instant| window.saturating_sub(now.duration_since(since));
         let full = all.iter().filter_map(|by| self.0.get(by).filter(|(_, count)| *count >= by.limit()));
         if let Some(wait) = full.map(|(since, _)| left(*since)).max().filter(|wait| !wait.is_zero()) {
             return Some(wait);
         }
-        if self.0.len() + all.len() > limits::LOGIN_COUNTED {
+        if self.0.len() + all.len() > LOGIN_COUNTED {
             self.0.retain(|_, (since, _)| !left(*since).is_zero());
         }
         for by in all {
             // The smallest counter is dropped: otherwise many invented names would reset that of a real one.
-            if !self.0.contains_key(by) && self.0.len() >= limits::LOGIN_COUNTED {
+            if !self.0.contains_key(by) && self.0.len() >= LOGIN_COUNTED {
                 let least = self.0.iter().min_by_key(|(_, (since, count))| (*count, *since));
                 least.map(|(by, _)| by.clone()).map(|by| self.0.remove(&by));
             }
@@ -205,7 +224,7 @@ impl RateLimiter {
     fn wait(&self, asker: Actor, now: Instant) -> Option<Duration> {
         let (rate, full) = (f64::from(self.rate), f64::from(self.burst));
         let mut buckets = locked(&self.buckets);
-        if !buckets.contains_key(&asker) && buckets.len() >= limits::ASKERS_COUNTED {
+        if !buckets.contains_key(&asker) && buckets.len() >= ASKERS_COUNTED {
             let oldest = buckets.iter().min_by_key(|(_, bucket)| bucket.at).map(|(asker, _)| *asker);
             oldest.map(|oldest| buckets.remove(&oldest));
         }
@@ -227,7 +246,7 @@ pub(crate) struct Announcements(Mutex<BTreeMap<NodeId, Timestamp>>);
 impl Announcements {
     /// Whether a change may be recorded now.
     pub(crate) fn allows(&self, node: NodeId, now: Timestamp) -> bool {
-        let burst = limits::OVERLAY_ANNOUNCE_EVERY.as_ms() * (limits::OVERLAY_ANNOUNCE_BURST - 1);
+        let burst = OVERLAY_ANNOUNCE_EVERY.as_ms() * (OVERLAY_ANNOUNCE_BURST - 1);
         locked(&self.0).get(&node).is_none_or(|full| *full <= now.plus(DurationMs::from_ms(burst)))
     }
 
@@ -236,7 +255,7 @@ impl Announcements {
         let mut all = locked(&self.0);
         all.retain(|_, full| *full > now);
         let full = all.entry(node).or_insert(now);
-        *full = full.plus(limits::OVERLAY_ANNOUNCE_EVERY);
+        *full = full.plus(OVERLAY_ANNOUNCE_EVERY);
     }
 }
 
@@ -272,15 +291,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_is_counted_is_bounded_and_made_up_names_make_no_room_for_more_tries_at_one() {
         let (pace, logins) = (RateLimiter::new(1, 1), Logins::default());
-        for nth in 0..limits::ASKERS_COUNTED as u128 + 100 {
+        for nth in 0..ASKERS_COUNTED as u128 + 100 {
             assert!(pace.take(Actor::Token(TokenId::from_u128(nth))).is_ok());
         }
-        assert_eq!(locked(&pace.buckets).len(), limits::ASKERS_COUNTED);
-        fail(&logins, "ann", None, limits::LOGIN_FAILURES_PER_NAME);
-        for nth in 0..limits::LOGIN_COUNTED + 100 {
+        assert_eq!(locked(&pace.buckets).len(), ASKERS_COUNTED);
+        fail(&logins, "ann", None, LOGIN_FAILURES_PER_NAME);
+        for nth in 0..LOGIN_COUNTED + 100 {
             fail(&logins, &nth.to_string(), None, 1);
         }
-        assert_eq!(locked(&logins.failures).0.len(), limits::LOGIN_COUNTED);
+        assert_eq!(locked(&logins.failures).0.len(), LOGIN_COUNTED);
         assert!(logins.begin("ann", None, None).is_err());
     }
 
@@ -297,34 +316,34 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_fails_too_often_waits_and_keeps_no_other_place_out() {
         let (logins, here, there) = (Logins::default(), at("192.0.2.1"), at("192.0.2.2"));
-        fail(&logins, "ann", here, limits::LOGIN_FAILURES);
+        fail(&logins, "ann", here, LOGIN_FAILURES);
         let refused = logins.begin("ann", here, None).expect_err("too often").problem;
         assert_eq!((refused.code, refused.retry_after_s), (Code::RateLimited, Some(300)));
         fail(&logins, "ann", there, 1);
         // One that is refused does not count for others there.
-        for nth in 1..limits::LOGIN_FAILURES_PER_ADDRESS / limits::LOGIN_FAILURES {
-            fail(&logins, &format!("b{nth}"), here, limits::LOGIN_FAILURES);
+        for nth in 1..LOGIN_FAILURES_PER_ADDRESS / LOGIN_FAILURES {
+            fail(&logins, &format!("b{nth}"), here, LOGIN_FAILURES);
         }
         assert!(logins.begin("carl", here, None).is_err(), "many names from one address");
         fail(&logins, "carl", there, 1);
-        tokio::time::advance(limits::LOGIN_WINDOW.into()).await;
+        tokio::time::advance(LOGIN_WINDOW.into()).await;
         let tried = logins.begin("ann", here, None).expect("a while later");
         logins.forgive(&tried);
-        fail(&logins, "ann", here, limits::LOGIN_FAILURES);
+        fail(&logins, "ann", here, LOGIN_FAILURES);
     }
 
     #[tokio::test(start_paused = true)]
     async fn no_number_of_strangers_keeps_a_device_out_in_which_the_member_logged_in_before() {
         let (logins, member) = (Logins::default(), PersonId::from_u128(1));
         let (own, other) = (Some(Device::new(member, 1)), Some(Device::new(member, 2)));
-        for nth in 0..limits::LOGIN_FAILURES_PER_NAME / limits::LOGIN_FAILURES {
-            fail(&logins, "ann", at(&format!("192.0.2.{nth}")), limits::LOGIN_FAILURES);
+        for nth in 0..LOGIN_FAILURES_PER_NAME / LOGIN_FAILURES {
+            fail(&logins, "ann", at(&format!("192.0.2.{nth}")), LOGIN_FAILURES);
         }
         assert!(logins.begin("ann", at("198.51.100.1"), None).is_err(), "from wherever");
         for here in [None, at("127.0.0.1"), at("192.0.2.1"), at("198.51.100.1")] {
             logins.forgive(&logins.begin("ann", here, own).expect("it is known"));
         }
-        for _ in 0..limits::LOGIN_FAILURES {
+        for _ in 0..LOGIN_FAILURES {
             let _failed = logins.begin("ann", None, own).expect("it may fail as often as others");
         }
         assert!(logins.begin("ann", None, own).is_err() && logins.begin("ann", None, other).is_ok());
@@ -334,7 +353,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn logins_by_way_of_a_provider_are_counted_for_themselves() {
         let (logins, here) = (Logins::default(), at("192.0.2.1"));
-        for _ in 0..limits::LOGIN_FAILURES_PER_ADDRESS {
+        for _ in 0..LOGIN_FAILURES_PER_ADDRESS {
             logins.forgive(&logins.begin_from(here, None).expect("forgiven"));
             let _failed = logins.begin_from(here, None).expect("not that often");
         }
@@ -351,7 +370,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn those_of_one_machine_are_told_apart_by_name_alone() {
         let logins = Logins::default();
-        for nth in 0..limits::LOGIN_FAILURES_PER_ADDRESS * 2 {
+        for nth in 0..LOGIN_FAILURES_PER_ADDRESS * 2 {
             let here = if nth % 2 == 0 { "127.0.0.1" } else { "::ffff:127.0.0.1" };
             fail(&logins, &format!("a{nth}"), at(here), 1);
         }

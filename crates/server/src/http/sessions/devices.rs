@@ -10,10 +10,14 @@
 use super::CookieName;
 use crate::{http::Shared, http::sessions};
 use axum::http::{Extensions, HeaderMap, HeaderValue};
-use holdfast_types::{PersonId, cookie, hex, limits};
+use holdfast_types::{DurationMs, PersonId, cookie, hex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+/// How long a device stays known after a login.
+const DEVICE_LIFE: DurationMs = DurationMs::from_secs(365 * 24 * 3600);
+/// How long a login waits for the key that signs device cookies; it then proceeds without it.
+const DEVICE_KEY_WAIT: DurationMs = DurationMs::from_secs(2);
 const COOKIE: CookieName = CookieName { name: cookie::DEVICE, same_site: "Strict" };
 
 /// A device in which a user has logged in before.
@@ -54,11 +58,11 @@ impl Device {
     ) -> Option<HeaderValue> {
         let device = Self { member, nonce: http.core.random().u128() };
         let value = format!("{device}.{}", device.signed(http).await?);
-        Some(COOKIE.set(&value, limits::DEVICE_LIFE, sessions::is_encrypted(connection)))
+        Some(COOKIE.set(&value, DEVICE_LIFE, sessions::is_encrypted(connection)))
     }
 
     async fn signed(self, http: &Shared) -> Option<String> {
-        let (id, wait) = (self.to_string(), limits::DEVICE_KEY_WAIT.into());
+        let (id, wait) = (self.to_string(), DEVICE_KEY_WAIT.into());
         let signed = tokio::time::timeout(wait, http.core.derive_key("device", &id)).await.ok()?.ok()?;
         Some(hex::encode(signed))
     }

@@ -55,6 +55,10 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, net::IpAddr};
 
+/// Sessions of one person, or with one token, on one server; one more ends the one that was idle for longest.
+pub const SESSIONS_OF_ONE: usize = 20;
+/// Sessions on one server; past it the one that was idle for longest ends.
+const SESSIONS: usize = 10_000;
 const COOKIE: CookieName = CookieName { name: cookie::SESSION, same_site: "Strict" };
 /// Tells the answering member which session a forwarded request has.
 const FORWARDED_SESSION: HeaderName = HeaderName::from_static("holdfast-vouched");
@@ -179,9 +183,9 @@ impl Sessions {
         all.retain(|_, session| session.lives(now));
         let (owner, oldest) = (session.by.owner(), |(_, other): &(&Key, &Session)| other.used);
         let of_one = all.iter().filter(|(_, other)| other.by.owner() == owner);
-        let full = match of_one.clone().count() >= limits::SESSIONS_OF_ONE {
+        let full = match of_one.clone().count() >= SESSIONS_OF_ONE {
             true => of_one.min_by_key(oldest).map(|(key, _)| *key),
-            false if all.len() >= limits::SESSIONS => all.iter().min_by_key(oldest).map(|(key, _)| *key),
+            false if all.len() >= SESSIONS => all.iter().min_by_key(oldest).map(|(key, _)| *key),
             false => None,
         };
         full.map(|key| all.remove(&key));
@@ -522,7 +526,7 @@ mod tests {
 
     #[test]
     fn sessions_are_bounded_and_the_one_that_was_idle_for_longest_goes() {
-        let (most, at) = (limits::SESSIONS_OF_ONE as u64, |nth: u64| Timestamp::from_ms(NOW.as_ms() + nth));
+        let (most, at) = (SESSIONS_OF_ONE as u64, |nth: u64| Timestamp::from_ms(NOW.as_ms() + nth));
         for of_one in [|used| session(1, used), |used| bearer(1, used)] as [fn(Timestamp) -> Session; 2] {
             let sessions = Sessions::default();
             sessions.add(key(1000), session(2, NOW), NOW);
@@ -530,7 +534,7 @@ mod tests {
             for nth in 0..=most {
                 sessions.add(key(nth), of_one(at(nth)), at(nth));
             }
-            assert_eq!(sessions.count(), limits::SESSIONS_OF_ONE + 2);
+            assert_eq!(sessions.count(), SESSIONS_OF_ONE + 2);
             let lives = |nth| sessions.lives(&key(nth), at(most));
             assert!(!lives(0) && lives(1), "the oldest of the same");
             assert!(lives(1000) && lives(1001), "nobody else's goes");

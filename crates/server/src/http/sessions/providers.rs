@@ -5,6 +5,8 @@ use holdfast_types::{Name, limits};
 use reqwest::Url;
 use std::collections::BTreeSet;
 
+/// OpenID providers of one server.
+const PROVIDERS: usize = 8;
 /// Maximum length of a title.
 const TITLE: usize = 64;
 
@@ -45,8 +47,8 @@ pub enum SettingsError {
         /// What is wrong.
         why: String,
     },
-    /// There are none, or more than [`limits::PROVIDERS`].
-    #[error("{0} providers, and there are to be 1 to {most}", most = limits::PROVIDERS)]
+    /// There are none, or more than [`PROVIDERS`].
+    #[error("{0} providers, and there are to be 1 to {most}", most = PROVIDERS)]
     Count(usize),
     /// Two providers have the same name.
     #[error("two providers are called {0}")]
@@ -67,7 +69,7 @@ impl Settings {
     /// # Errors
     /// The first error.
     pub fn check(&self) -> Result<(), SettingsError> {
-        if self.providers.is_empty() || self.providers.len() > limits::PROVIDERS {
+        if self.providers.is_empty() || self.providers.len() > PROVIDERS {
             return Err(SettingsError::Count(self.providers.len()));
         }
         let base = secure("url", &self.url)?;

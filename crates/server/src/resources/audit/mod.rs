@@ -12,9 +12,12 @@
 //! A cursor has the position in each source, so no line is missed or repeated, even if a server was unreachable.
 
 use super::events;
-use crate::audit::{Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log};
 use crate::http::{
     ApiError, Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused, streams,
+};
+use crate::{
+    audit::{Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log},
+    http::confirmation::CONFIRMATION_LIFE,
 };
 use axum::{
     Json,
@@ -27,13 +30,22 @@ use holdfast_api::{
     AuditJournal, AuditNews, AuditPage, AuditQuery, AuditRow, AuditVerified, Code, Page, Problem, routes,
 };
 use holdfast_domain::State as Decided;
-use holdfast_types::{EventId, NodeId, PersonId, RequestId, TokenId, limits};
+use holdfast_types::{DurationMs, EventId, NodeId, PersonId, RequestId, TokenId, limits};
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
     str::FromStr,
 };
 use tokio::time::sleep;
+
+/// How long another member may take to give a page of its journal.
+const AUDIT_ANSWER: DurationMs = DurationMs::from_secs(2);
+/// The timeout for another member to verify its journal.
+const AUDIT_VERIFY: DurationMs = DurationMs::from_secs(60);
+/// Lines of one member's journal about one request that are shown.
+const REQUEST_LINES: usize = 50;
+/// The interval at which a stream polls the members' journals.
+const AUDIT_LOOK: DurationMs = DurationMs::from_secs(1);
 
 /// The position in every source: the log, then each journal. A server without a cluster has one journal without a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -180,7 +192,7 @@ impl Reader {
                 None => JournalRequest::After { seq, limit: wanted, filter },
             };
             async move {
-                let answer = ask_server(&self.http, &member, ask, limits::AUDIT_ANSWER.into()).await;
+                let answer = ask_server(&self.http, &member, ask, AUDIT_ANSWER.into()).await;
                 self.heard(node, member.name, last.is_none().then_some(seq), answer)
             }
         });
@@ -397,7 +409,7 @@ impl Producer for Following {
             if more || !self.ready.is_empty() {
                 continue;
             }
-            let look = std::time::Duration::from(limits::AUDIT_LOOK);
+            let look = std::time::Duration::from(AUDIT_LOOK);
             silent += 1;
             if look * silent >= std::time::Duration::from(limits::STREAM_PING) {
                 return Some(streams::ping());
@@ -429,8 +441,7 @@ pub(crate) async fn verify(State(http): State<Http>) -> Result<Json<Page<AuditVe
     let answers = members(&http).into_iter().map(|member| {
         let http = http.clone();
         async move {
-            let answer =
-                ask_server(&http, &member, JournalRequest::Verify, limits::AUDIT_VERIFY.into()).await;
+            let answer = ask_server(&http, &member, JournalRequest::Verify, AUDIT_VERIFY.into()).await;
             let Member { node, name, removed } = member;
             let unread = |why| AuditVerified {
                 node,
@@ -456,12 +467,12 @@ pub(crate) async fn verify(State(http): State<Http>) -> Result<Json<Page<AuditVe
 
 /// The journal lines about a request, and the servers whose journals could not be read, or not far enough.
 pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (Vec<AuditRow>, Vec<String>) {
-    let since = Some(id.time().minus(limits::CONFIRMATION_LIFE));
+    let since = Some(id.time().minus(CONFIRMATION_LIFE));
     let filter = Filter { request: Some(id), since, ..Filter::default() };
     let answers = members(http).into_iter().map(|member| {
-        let ask = JournalRequest::Last { limit: limits::REQUEST_LINES, filter: filter.clone() };
+        let ask = JournalRequest::Last { limit: REQUEST_LINES, filter: filter.clone() };
         async move {
-            let answer = ask_server(http, &member, ask, limits::AUDIT_ANSWER.into()).await;
+            let answer = ask_server(http, &member, ask, AUDIT_ANSWER.into()).await;
             (member.name, answer)
         }
     });

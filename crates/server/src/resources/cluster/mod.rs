@@ -14,8 +14,12 @@ pub(crate) use promote::promote;
 pub(crate) use remove::remove;
 
 use super::{backups, nodes::foreign_nodes, system::SEALED, tokens};
-use crate::http::{
-    ApiError, Caller, Http, RawRequest, Read, Result, Versioned, layers::forwarding, missing, refused, write,
+use crate::{
+    cluster::PEER_REPORT,
+    http::{
+        ApiError, Caller, Http, RawRequest, Read, Result, Versioned, layers::forwarding, missing, refused,
+        write,
+    },
 };
 use crate::{
     cluster::{Cluster, HttpRequest, Invitation, MemberReport, clocks},
@@ -29,9 +33,11 @@ use holdfast_api::{
 };
 use holdfast_domain::{ClusterCommand, Command, NewToken};
 use holdfast_log::cluster::{Member, TransportError};
-use holdfast_types::{ByteSize, EventId, NodeId, Timestamp, limits};
+use holdfast_types::{ByteSize, DurationMs, EventId, NodeId, Timestamp};
 use std::time::Duration;
 
+/// How long members are polled for the new master key.
+const MASTER_KEY_ASKED: DurationMs = DurationMs::from_secs(5);
 /// The interval in which another server is asked for its key.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -71,8 +77,7 @@ pub(crate) async fn without_key(http: &Http) -> Vec<String> {
     let (status, sealed) = (cluster.log().status(), http.core.head().event);
     let others = status.members.iter().filter(|(node, _)| **node != status.own);
     let asked = others.map(|(node, member)| async move {
-        let opens =
-            tokio::time::timeout(limits::MASTER_KEY_ASKED.into(), opens(cluster, *node, member, sealed));
+        let opens = tokio::time::timeout(MASTER_KEY_ASKED.into(), opens(cluster, *node, member, sealed));
         opens.await.is_err().then(|| name_of(cluster, *node))
     });
     futures_util::future::join_all(asked).await.into_iter().flatten().collect()
@@ -88,7 +93,7 @@ async fn opens(cluster: &Cluster, node: NodeId, member: &Member, sealed: EventId
             body: Bytes::new(),
             by: cluster.node_id(),
         };
-        let response = cluster.forward(node, member, ask, limits::PEER_REPORT.into()).await.ok();
+        let response = cluster.forward(node, member, ask, PEER_REPORT.into()).await.ok();
         let ready = response.and_then(|response| serde_json::from_slice::<Ready>(&response.body).ok());
         let is_closed = |ready: &Ready| ready.reason.as_ref().is_some_and(|why| why.contains(SEALED));
         if ready.is_some_and(|ready| ready.applied >= sealed && !is_closed(&ready)) {

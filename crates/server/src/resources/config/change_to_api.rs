@@ -3,11 +3,14 @@
 //! Revision, hash and differences, which approvals refer to, come from the same copy of the view. The state may be
 //! newer and adds only other fields.
 
-use crate::config::{
-    history::{HistoryError, read_values},
-    to_api::{by_whom, put, row},
-};
 use crate::core::Core;
+use crate::{
+    config::history::CONFIG_PAGE_BYTES,
+    config::{
+        history::{HistoryError, read_values},
+        to_api::{by_whom, put, row},
+    },
+};
 use holdfast_api::{ChangeRow, ChangeStage, ChangeStepRow, PutBody, ThreeWayRow};
 use holdfast_domain::{
     State,
@@ -15,12 +18,15 @@ use holdfast_domain::{
     state::{Entry, Held, Reader},
     view::{self, Became, Configs, ProposedRow, VersionRow},
 };
-use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, Timestamp, hex, limits};
+use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, Timestamp, hex};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::Arc,
 };
+
+/// Keys in one page of a difference; each may have two values.
+pub(super) const CONFIG_DIFF_ROWS: usize = 100;
 
 const fn stage(stage: Stage) -> ChangeStage {
     match stage {
@@ -134,7 +140,7 @@ fn page<'p>(
         let shown = shown.into_iter().flatten().filter_map(|(_, entry)| entry.value());
         bytes += size(proposed.became) + base.map_or(0, |base| size(base.became));
         bytes += shown.map(|value| value.size()).sum::<u64>();
-        let is_full = touched.len() >= limits::CONFIG_DIFF_ROWS || bytes > limits::CONFIG_PAGE_BYTES;
+        let is_full = touched.len() >= CONFIG_DIFF_ROWS || bytes > CONFIG_PAGE_BYTES;
         if let Some(last) = touched.last().filter(|_| is_full) {
             let next = last.key.clone();
             return (touched, Some(next));

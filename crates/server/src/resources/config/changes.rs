@@ -5,13 +5,13 @@
 
 use super::{NamespaceRef, find_namespace, next_steps, rollouts, unconditional};
 use super::{change_to_api, from_api};
-use crate::config::to_api;
 use crate::http::{
     ApiError, Caller, GuardedAction, Http, Path, Query, Read, Result, Shown, Versioned, Write,
     confirmation::Reason,
     guarded_action::{bound, proof},
     missing, read, refused, submission,
 };
+use crate::{config::to_api, resources::instances::ACT_ROWS};
 use axum::extract::State;
 use holdfast_api::{
     ActRequest, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery, Code,
@@ -297,9 +297,7 @@ fn explain_break_glass(
             invariant: "published_as_approved".to_owned(),
             type_this: format!("{path} without review"),
         }],
-        facts: Value::Array(
-            change.edits.values().take(limits::ACT_ROWS).map(|each| fact(&each.edit)).collect(),
-        ),
+        facts: Value::Array(change.edits.values().take(ACT_ROWS).map(|each| fact(&each.edit)).collect()),
         state: bound(content),
         reason: Reason::Required,
         ..Shown::default()

@@ -8,9 +8,14 @@ use super::{
     watch::view_quarantined,
     with_history,
 };
-use crate::config::history::{ClientStages, HistoricView, History, HistoryError, Version, VersionedValue};
 use crate::config::to_api;
 use crate::http::{ApiError, Http, Read, Result, Write, missing, refused};
+use crate::{
+    config::history::CONFIG_PAGE_BYTES,
+    config::history::{ClientStages, HistoricView, History, HistoryError, Version, VersionedValue},
+    resources::config::change_to_api::CONFIG_DIFF_ROWS,
+    resources::config::values::CONFIG_DOCUMENT,
+};
 use holdfast_api::{
     Code, CompareQuery, ComparedRow, ConfigRollbackRequest, Page, Problem, PublicationRow, ValueQuery,
     ValueRow, ValuesQuery, VersionRow,
@@ -179,7 +184,7 @@ impl PastValues {
                     bytes += one.entry.value().map_or(0, |value| value.size());
                     found.push(one);
                 }
-                if bytes > limits::CONFIG_DOCUMENT {
+                if bytes > CONFIG_DOCUMENT {
                     return Err(document_too_large());
                 }
             }
@@ -240,7 +245,7 @@ fn differing(
         if both[0].map(|row| row.version) == both[1].map(|row| row.version) {
             continue;
         }
-        if found.len() >= limits::CONFIG_DIFF_ROWS || bytes >= limits::CONFIG_PAGE_BYTES {
+        if found.len() >= CONFIG_DIFF_ROWS || bytes >= CONFIG_PAGE_BYTES {
             let next = found.last().map(|(key, _)| key.to_string());
             return (found, next);
         }

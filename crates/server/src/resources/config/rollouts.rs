@@ -5,7 +5,7 @@ use super::{
     values::{convert_edits, with_conditions},
     watch::as_client,
 };
-use crate::config::to_api::by_whom;
+use crate::{config::to_api::by_whom, heartbeats::CONFIG_CLIENTS, heartbeats::CONFIG_CLIENTS_OF_ONE};
 use crate::{
     heartbeats::ReportError,
     http::{
@@ -153,11 +153,11 @@ fn not_recorded(client: &ClientId, why: ReportError) -> ApiError {
             Problem::new(Code::Conflict, detail).with_hint(hint).into()
         }
         ReportError::TooManyOfOne => {
-            let most = limits::CONFIG_CLIENTS_OF_ONE;
+            let most = CONFIG_CLIENTS_OF_ONE;
             refused(Code::TooMany, format!("one token speaks for {most} clients at most"))
         }
         ReportError::TooMany => {
-            let most = limits::CONFIG_CLIENTS;
+            let most = CONFIG_CLIENTS;
             refused(Code::TooMany, format!("{most} clients have spoken lately, and no more are listened to"))
         }
     }

@@ -8,10 +8,13 @@ use super::{
     releases::{self, PastValues},
     unconditional, with_etag, with_vary,
 };
-use crate::config::to_api::{row, row_of};
 use crate::http::{
     ApiError, Caller, FromPath, Http, Path, PathParams, Precondition, Query, RawRequest, Read, Result,
     Versioned, Write, missing, read, refused, write,
+};
+use crate::{
+    config::history::CONFIG_PAGE_BYTES,
+    config::to_api::{row, row_of},
 };
 use axum::{
     extract::State,
@@ -31,6 +34,11 @@ use holdfast_formats::{Format, without_line_end};
 use holdfast_types::{ClientId, ConfigKey, EventId, Name, NamespaceId, ValueKind, hex, limits};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
+
+/// Bytes of values scanned for one page of a search; the next page continues the scan.
+const CONFIG_SEARCH_BYTES: u64 = 8 << 20;
+/// Bytes of values in one document.
+pub(super) const CONFIG_DOCUMENT: u64 = 8 << 20;
 
 /// Representations of the values of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,9 +185,7 @@ impl PageBuilder {
 
     /// Whether the page ends here: it is full, or enough was searched.
     pub(crate) fn is_full(&self) -> bool {
-        self.rows.len() >= self.limit
-            || self.taken >= limits::CONFIG_PAGE_BYTES
-            || self.looked >= limits::CONFIG_SEARCH_BYTES
+        self.rows.len() >= self.limit || self.taken >= CONFIG_PAGE_BYTES || self.looked >= CONFIG_SEARCH_BYTES
     }
 
     /// Counts a key, with or without a value.
@@ -233,9 +239,9 @@ fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<Stri
             bytes += value.size();
             values.push((key, value.as_ref()));
         }
-        bytes <= limits::CONFIG_DOCUMENT
+        bytes <= CONFIG_DOCUMENT
     });
-    if bytes > limits::CONFIG_DOCUMENT {
+    if bytes > CONFIG_DOCUMENT {
         return Err(document_too_large());
     }
     Ok(documents::document(format, &values)?)
@@ -243,7 +249,7 @@ fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<Stri
 
 /// The document would be too large.
 pub(crate) fn document_too_large() -> ApiError {
-    let detail = format!("one document has at most {} bytes of values", limits::CONFIG_DOCUMENT);
+    let detail = format!("one document has at most {} bytes of values", CONFIG_DOCUMENT);
     Problem::new(Code::TooMany, detail).with_hint("choose some of them with ?prefix=").into()
 }
 

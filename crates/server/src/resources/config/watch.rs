@@ -6,13 +6,16 @@
 //! A member without a connection to the leader would be silent. So it returns what it knows, with its age, and ends
 //! the wait so that the client can try another member.
 
-use crate::config::change_feed::{FeedEnded, Message, Position, Watch};
 use crate::http::{
     ApiError, Caller, Http, Path, Query, Result,
     layers::forwarding,
     missing, read, refused,
     serve::Stopping,
     streams::{self, StreamPermit},
+};
+use crate::{
+    config::change_feed::{FeedEnded, Message, Position, Watch},
+    http::layers::forwarding::LINEARIZABLE_WAIT,
 };
 use axum::{
     body::Body,
@@ -186,7 +189,7 @@ async fn is_lost(http: &Http, event: EventId) -> bool {
     }
     let Some(cluster) = &http.cluster else { return true };
     let asked = cluster.log().linearizable();
-    let confirmed = tokio::time::timeout(limits::LINEARIZABLE_WAIT.into(), asked).await;
+    let confirmed = tokio::time::timeout(LINEARIZABLE_WAIT.into(), asked).await;
     matches!(confirmed, Ok(Ok(newest)) if event > newest)
 }
 

@@ -1,11 +1,14 @@
 //! The status of an environment, and why it differs from its manifest.
 
 use super::EnvironmentRef;
-use crate::resources::{
-    apply::diff,
-    deploys::{self, Snapshot},
-    instances, nodes, releases, routes,
-    volumes::rows::Rows,
+use crate::{
+    resources::deploys::STATUS_NOTES,
+    resources::{
+        apply::diff,
+        deploys::{self, Snapshot},
+        instances, nodes, releases, routes,
+        volumes::rows::Rows,
+    },
 };
 use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
 use holdfast_domain::{
@@ -13,7 +16,7 @@ use holdfast_domain::{
     plan::{self, Observed},
     state::{Instance, InstanceState},
 };
-use holdfast_types::{Generation, InstanceId, Name, limits};
+use holdfast_types::{Generation, InstanceId, Name};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Everything about one environment.
@@ -64,7 +67,7 @@ fn notes(Snapshot { state, observed, .. }: &Snapshot, env: &EnvironmentRef) -> V
         instances::notes(observed, id, found).iter().map(|note| format!("{}: {note}", found.process))
     });
     let all: BTreeSet<String> = all.collect();
-    all.into_iter().take(limits::STATUS_NOTES).collect()
+    all.into_iter().take(STATUS_NOTES).collect()
 }
 
 fn sentence(line: &plan::Difference) -> String {

@@ -2,10 +2,10 @@
 
 use super::Page;
 use crate::{
+    cluster::PEER_CURRENT,
     cluster::{Cluster, log_sizes::PARTS},
     http::Shared,
 };
-use holdfast_types::limits;
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 /// The roles of a member in consensus.
@@ -25,10 +25,8 @@ pub(crate) fn authority(http: &Shared, page: &mut Page) {
     let begun = http.core.metrics().leads_begun.load(Relaxed);
     page.counter("leads_begun_total", "Times that this process began to sequence.", begun);
     // If the leader's disk hangs, a majority still answers it, but it can read nothing new.
-    let is_heard = status
-        .as_ref()
-        .and_then(|it| it.heard)
-        .is_some_and(|heard| heard < Duration::from(limits::PEER_CURRENT));
+    let is_heard =
+        status.as_ref().and_then(|it| it.heard).is_some_and(|heard| heard < Duration::from(PEER_CURRENT));
     let quorum = is_heard || http.cluster.as_ref().is_none_or(|cluster| is_current(http, cluster));
     page.gauge("quorum", "1 if a leader with a majority behind it was heard lately.", u8::from(quorum));
     let way = http.cluster.as_ref().and_then(|cluster| cluster.why_not_ready(leads));
@@ -39,7 +37,7 @@ pub(crate) fn authority(http: &Shared, page: &mut Page) {
 }
 
 fn is_current(http: &Shared, cluster: &Cluster) -> bool {
-    cluster.age(&http.core).is_some_and(|age| age < Duration::from(limits::PEER_CURRENT))
+    cluster.age(&http.core).is_some_and(|age| age < Duration::from(PEER_CURRENT))
 }
 
 pub(crate) fn members(http: &Shared, page: &mut Page) {

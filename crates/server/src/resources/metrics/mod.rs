@@ -9,6 +9,7 @@ mod volumes;
 
 use crate::core::metrics::Outcome;
 use crate::http::{ApiError, Http, Shared, refused};
+use crate::{audit::AUDIT_QUEUE, core::COMMAND_QUEUE};
 use axum::{
     extract::State,
     http::{HeaderValue, header},
@@ -69,7 +70,7 @@ fn log_figures(http: &Shared, page: &mut Page) {
     let help = "Commands that a rule refused, by problem code.";
     page.by(("commands_refused_total", "counter", help), "code", figures.refusals());
     page.gauge("command_queue", "Commands that wait to be decided.", http.core.queued());
-    page.gauge("command_queue_limit", "Commands that may wait.", limits::COMMAND_QUEUE);
+    page.gauge("command_queue_limit", "Commands that may wait.", COMMAND_QUEUE);
     page.gauge("requests_remembered", "Verdicts within the horizon.", state.requests.len());
     let kept = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_HORIZON).as_ms() / 1000;
     page.gauge("requests_remembered_seconds", "How old a request id may be.", kept);
@@ -150,7 +151,7 @@ fn audit_figures(http: &Shared, page: &mut Page) {
     let help = "Times that the file in use was moved, deleted or cut short under this process.";
     page.counter("audit_files_taken_total", help, figures.taken);
     page.gauge("audit_queue", "Attempts that wait to be written down.", figures.queued);
-    page.gauge("audit_queue_limit", "Attempts that may wait.", limits::AUDIT_QUEUE);
+    page.gauge("audit_queue_limit", "Attempts that may wait.", AUDIT_QUEUE);
     let count = |kind: &str| figures.written.get(kind).copied().unwrap_or_default();
     let lines = holdfast_api::AuditType::ALL.map(|kind| (kind.as_str(), count(kind.as_str())));
     page.by(("audit_lines_total", "counter", "Lines written since the start, by type."), "type", lines);

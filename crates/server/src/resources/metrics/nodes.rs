@@ -1,9 +1,9 @@
 //! Nodes, instances and deploys.
 
 use super::Page;
-use crate::http::Shared;
+use crate::{http::Shared, resources::metrics::volumes::METRICS_NODES};
 use holdfast_domain::{Alert, NodeHealth, state::NodeState};
-use holdfast_types::{NodeId, limits, plan::NodeRole};
+use holdfast_types::{NodeId, plan::NodeRole};
 use serde::Serialize;
 use std::{cmp::Reverse, collections::BTreeMap, sync::atomic::Ordering};
 
@@ -36,10 +36,10 @@ fn leases(http: &Shared, page: &mut Page) {
     }
     // The longest silent ones are listed individually.
     leases.sort_unstable_by_key(|(age, id, _, role)| (Reverse(*age), *id, *role));
-    let left_out = leases.len().saturating_sub(limits::METRICS_NODES);
+    let left_out = leases.len().saturating_sub(METRICS_NODES);
     page.gauge("leases_left_out", "Roles of nodes that have no lines of their own here.", left_out);
     page.head("lease_age_seconds", "gauge", "Since a role of a node was last heard of.");
-    for (age, id, name, role) in leases.iter().take(limits::METRICS_NODES) {
+    for (age, id, name, role) in leases.iter().take(METRICS_NODES) {
         let id = id.to_string();
         let labels = [("node", id.as_str()), ("name", name), ("role", role)];
         page.line("lease_age_seconds", &labels, *age as f64 / 1000.0);

@@ -1,10 +1,12 @@
 //! Links of the overlay network, as nodes report them to the leader.
 
 use super::Page;
-use crate::{http::Shared, resources::nodes::overlay::tunnel};
+use crate::{http::Shared, resources::metrics::volumes::METRICS_NODES, resources::nodes::overlay::tunnel};
 use holdfast_api::Link;
-use holdfast_types::limits;
 use std::cmp::Reverse;
+
+/// Links that have metrics of their own, the worst first.
+const METRICS_LINKS: usize = 1024;
 
 /// The name of a gauge, its help, and its value for a link.
 type Gauge = (&'static str, &'static str, fn(&Link) -> Option<f64>);
@@ -33,7 +35,7 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
         .map(|(id, node)| (id, node.name.as_str(), tunnel(&http.core, &state, *id)))
         .collect();
     nodes.sort_by_key(|(_, _, report)| Reverse((report.error.is_some(), report.links_down)));
-    nodes.truncate(limits::METRICS_NODES);
+    nodes.truncate(METRICS_NODES);
     page.head("overlay_links_down", "gauge", "Peers that a node does not reach through its tunnel.");
     for (id, name, report) in &nodes {
         page.line("overlay_links_down", &[("node", &id.to_string()), ("name", name)], report.links_down);
@@ -47,7 +49,7 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     let links = nodes.iter().flat_map(|(_, name, report)| report.links.iter().map(move |link| (*name, link)));
     let mut links: Vec<(&str, &Link)> = links.collect();
     links.sort_by_key(|(_, link)| (link.is_up(), Reverse(link.loss_percent)));
-    links.truncate(limits::METRICS_LINKS);
+    links.truncate(METRICS_LINKS);
     for (gauge, help, value) in GAUGES {
         page.head(gauge, "gauge", help);
         for (name, link) in &links {

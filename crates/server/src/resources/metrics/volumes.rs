@@ -6,8 +6,10 @@ use crate::{
     resources::volumes::rows::{Rows, state_of},
 };
 use holdfast_api::VolumeState;
-use holdfast_types::limits;
 use std::cmp::Reverse;
+
+/// Nodes that have lines of their own in a server's metrics: those silent for longest.
+pub(super) const METRICS_NODES: usize = 1024;
 
 pub(crate) fn figures(http: &Shared, page: &mut Page) {
     use VolumeState::{
@@ -26,9 +28,9 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     let mut current: Vec<_> = state.volumes.all.iter().filter(|(_, volume)| volume.is_current()).collect();
     // Those with alerts are listed first.
     current.sort_by_key(|(_, volume)| Reverse(volume.alerts.len()));
-    let left_out = current.len().saturating_sub(limits::METRICS_NODES);
+    let left_out = current.len().saturating_sub(METRICS_NODES);
     page.gauge("volumes_left_out", "Volumes that have no lines of their own here.", left_out);
-    current.truncate(limits::METRICS_NODES);
+    current.truncate(METRICS_NODES);
     let rows = Rows { state: &state, observed: &observed, now };
     let usage = || current.iter().filter_map(|(id, volume)| Some((id, rows.usage(**id, volume)?)));
     let used = usage().map(|(id, usage)| (id, usage.used.bytes()));
@@ -49,5 +51,5 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
         ))
     });
     let help = "The size of further volumes that fit on a node.";
-    page.by(("volume_room_bytes", "gauge", help), "node", rooms.take(limits::METRICS_NODES));
+    page.by(("volume_room_bytes", "gauge", help), "node", rooms.take(METRICS_NODES));
 }

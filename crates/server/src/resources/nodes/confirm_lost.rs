@@ -2,13 +2,14 @@
 
 use crate::{
     http::{GuardedAction, Result, Shown, Write, bound, missing, refused},
+    resources::ADOPT_NAMED,
     resources::{instances, volumes::warnings},
 };
 use holdfast_api::{ActRequest, Code, Override};
 use holdfast_domain::{
     Command, Content, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, SchedulerCommand, State, state::Node,
 };
-use holdfast_types::{NodeId, limits};
+use holdfast_types::NodeId;
 
 /// `POST /v1/nodes/{node}/confirm-lost`
 pub(crate) async fn confirm(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
@@ -29,7 +30,7 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
     }
     let movable = || state.instances_on(id).filter(|(id, _)| state.volumes.of_instance(*id).next().is_none());
     let held = || movable().map(|(_, found)| found).filter(|found| found.holds_memory());
-    let unique = held().filter(|found| state.is_unique(found)).take(limits::ADOPT_NAMED).map(|found| {
+    let unique = held().filter(|found| state.is_unique(found)).take(ADOPT_NAMED).map(|found| {
         let label = state.env_label(found.env);
         format!(
             "{label}/{} is unique and starts elsewhere: if {name} still runs, it runs twice",

@@ -3,12 +3,13 @@
 use crate::{
     core::Core,
     heartbeats::{ForeignPlan, LogRef},
+    resources::cluster::adopt::ADOPT_NODES,
     resources::volumes::warnings,
 };
 use holdfast_api::ApartRow;
 use holdfast_domain::{State, node_plans, plan::Observed};
 use holdfast_types::{
-    InstanceId, NodeId, limits,
+    InstanceId, NodeId,
     plan::{Desired, NodeRole},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +45,7 @@ pub(crate) fn known(core: &Core) -> Apart {
 /// The first of them, for the status of the cluster.
 pub(crate) fn first(core: &Core) -> Vec<ApartRow> {
     let mut rows = known(core).rows;
-    rows.truncate(limits::ADOPT_NODES);
+    rows.truncate(ADOPT_NODES);
     rows
 }
 

@@ -9,6 +9,7 @@ use crate::{
         log_relay::{Ask, LogRequests},
         refused, streams,
     },
+    resources::cluster::adopt::ADOPT_EDGES,
 };
 use axum::{
     extract::State,
@@ -19,13 +20,16 @@ use bytes::Bytes;
 use holdfast_api::{Code, NodeStreamQuery};
 use holdfast_domain::{State as Decided, node_plans, plan, state::PlanOrigin};
 use holdfast_types::{
-    Generation, NodeId,
+    DurationMs, Generation, NodeId,
     history::Held,
     limits,
     plan::{EdgePlan, NodePlan, NodeRole},
 };
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
+
+/// The longest interval of keep-alive comments on an idle stream of plans; less than [`super::STREAM_SILENCE`].
+const NODE_STREAM_PING: DurationMs = DurationMs::from_secs(20);
 
 /// `GET /v1/node/agent-stream`
 pub(crate) async fn agent(
@@ -72,7 +76,7 @@ async fn answer(
         return Err(refused(Code::Conflict, why));
     }
     let is_ours = standing == PlanOrigin::Own;
-    let wait = Duration::from(limits::ADOPT_EDGES);
+    let wait = Duration::from(ADOPT_EDGES);
     let comes_over = (!is_ours && role == NodeRole::Agent).then(|| Instant::now() + wait);
     let held = if is_ours { held.generation } else { Generation::ZERO };
     let permit = http.node_streams.take()?;
@@ -235,7 +239,7 @@ impl Producer for Feed {
     async fn next(&mut self) -> Option<Bytes> {
         // On a whole second, so that the server wakes once for the pings of many streams.
         let early = Duration::from_millis(self.http.core.steady().as_ms() % 1000);
-        let pulse = Instant::now() + (Duration::from(limits::NODE_STREAM_PING) - early);
+        let pulse = Instant::now() + (Duration::from(NODE_STREAM_PING) - early);
         loop {
             if !self.lives() {
                 return None;

@@ -9,13 +9,16 @@
 //! to this server with its answer.
 
 use super::VolumeRef;
-use crate::cluster::{Cluster, Forwarded};
 use crate::http::{
     Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
     StreamPermit,
     layers::{audit::Attempt, forwarding},
     log_relay::Ask,
     missing, refused, streams,
+};
+use crate::{
+    cluster::{Cluster, Forwarded},
+    resources::logs::ASK_WAIT,
 };
 use axum::{
     body::BodyDataStream,
@@ -158,8 +161,8 @@ impl Copy {
             }
             begins.await.map_err(|_| no_answer("gave no answer"))
         };
-        let late = |_| no_answer(&format!("did not answer this server within {}", limits::ASK_WAIT));
-        timeout(limits::ASK_WAIT.into(), asked).await.map_err(late)??;
+        let late = |_| no_answer(&format!("did not answer this server within {}", ASK_WAIT));
+        timeout(ASK_WAIT.into(), asked).await.map_err(late)??;
         Ok(answer)
     }
 
@@ -216,7 +219,7 @@ impl Drop for Draining {
     fn drop(&mut self) {
         let Some(mut body) = self.0.take() else { return };
         let rest = async move { while let Some(Ok(_)) = body.next().await {} };
-        tokio::spawn(timeout(limits::ASK_WAIT.into(), rest));
+        tokio::spawn(timeout(ASK_WAIT.into(), rest));
     }
 }
 

@@ -7,7 +7,6 @@ use holdfast_api::{
     ReviewersBody, SchemaRequest, SettingName, TokenRole, operation::PathParams, routes,
 };
 use holdfast_rt::SimDisk;
-use holdfast_types::limits;
 use serde_json::json;
 
 fn settings() -> NamespaceSettings {
@@ -209,10 +208,10 @@ async fn a_schema_that_breaks_values_lists_them_and_is_set_only_when_that_is_con
 async fn a_write_waits_until_all_schemas_below_are_read() {
     let world = World::audited(&SimDisk::new(1)).await;
     make(&world, "shop", settings()).await;
-    let schema = json!({ "description": "x".repeat(limits::CONFIG_SCHEMA - 100) });
+    let schema = json!({ "description": "x".repeat(holdfast_domain::CONFIG_SCHEMA - 100) });
     let long = SchemaRequest { schema, reason: String::new(), acknowledge: Vec::new() };
     // One more than are read for one command.
-    for nth in 0..=limits::CONFIG_SCHEMAS_READ / limits::CONFIG_SCHEMA as u64 {
+    for nth in 0..=holdfast_domain::CONFIG_SCHEMAS_READ / holdfast_domain::CONFIG_SCHEMA as u64 {
         make(&world, &format!("shop/{nth}"), settings()).await;
         let at = format!("/v1/orgs/main/config/shop%2F{nth}/schema");
         world.owner().run_act::<ActDone>(&at, world.id(), None, &long).await.expect("set");

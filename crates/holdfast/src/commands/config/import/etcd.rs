@@ -13,6 +13,9 @@ use reqwest::{Certificate, ClientBuilder, Identity};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value as Json, json};
 
+/// Keys in one page that an import asks etcd for.
+const ETCD_PAGE: usize = 500;
+
 /// The used part of an answer to `POST /v3/kv/range`, in which 64-bit numbers are strings.
 #[derive(Deserialize)]
 struct Range {
@@ -56,7 +59,7 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
     let end = after(prefix.as_bytes());
     // An empty key means the first one there is.
     let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
-    let (mut source, mut revision, mut most) = (Source::default(), None::<String>, limits::ETCD_PAGE);
+    let (mut source, mut revision, mut most) = (Source::default(), None::<String>, ETCD_PAGE);
     loop {
         let ask = json!({
             "key": STANDARD.encode(&from),

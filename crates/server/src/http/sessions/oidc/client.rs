@@ -1,5 +1,6 @@
 //! One OpenID provider: its metadata (OpenID Connect Discovery 1.0) and its token endpoint.
 
+use super::{PROVIDER_ASKED, PROVIDER_KEPT, PROVIDER_WAIT};
 use super::{
     fetch::{Fetch, Response},
     id_token::{Expected, InvalidToken, Keys},
@@ -15,7 +16,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use form_urlencoded::{Serializer, byte_serialize};
 use holdfast_api::{Code, Problem};
 use holdfast_egress::Policy;
-use holdfast_types::{Timestamp, limits};
+use holdfast_types::Timestamp;
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde::Deserialize;
@@ -65,7 +66,7 @@ impl Client {
     /// A provider of validated settings. It is contacted at the first login.
     pub(crate) fn new(settings: &Provider, callback: String, policy: &Policy) -> Self {
         let fetch = Fetch::new(&settings.issuer.parse().expect("the settings were checked"), policy);
-        let slots = Semaphore::new(limits::PROVIDER_ASKED);
+        let slots = Semaphore::new(PROVIDER_ASKED);
         Self { settings: settings.clone(), callback, fetch, metadata: Mutex::default(), slots }
     }
 
@@ -85,20 +86,19 @@ impl Client {
     pub(crate) async fn slot(&self, device: Option<Device>) -> Result<SemaphorePermit<'_>> {
         let slot = match device {
             None => self.slots.try_acquire().ok(),
-            Some(_) => tokio::time::timeout(limits::PROVIDER_WAIT.into(), self.slots.acquire())
+            Some(_) => tokio::time::timeout(PROVIDER_WAIT.into(), self.slots.acquire())
                 .await
                 .ok()
                 .map(|slot| slot.expect("the semaphore is never closed")),
         };
-        let full =
-            || self.unavailable(format_args!("{} other logins are waiting for it", limits::PROVIDER_ASKED));
+        let full = || self.unavailable(format_args!("{} other logins are waiting for it", PROVIDER_ASKED));
         slot.ok_or_else(full)
     }
 
     /// The cached metadata unless it is too old. Times are monotonic.
     pub(crate) fn cached_metadata(&self, now: Timestamp) -> Option<Arc<Metadata>> {
         let metadata = self.metadata.lock().clone();
-        metadata.filter(|(_, at)| now.since(*at) < limits::PROVIDER_KEPT).map(|(metadata, _)| metadata)
+        metadata.filter(|(_, at)| now.since(*at) < PROVIDER_KEPT).map(|(metadata, _)| metadata)
     }
 
     /// The metadata, requested again if it is too old.

@@ -3,13 +3,16 @@
 //! A provider names the URLs of its endpoints. The configured host is allowed; others must pass the egress policy, so
 //! that a compromised provider cannot reach the internal network. Redirects, retries and proxies are not used.
 
+use super::PROVIDER_WAIT;
 use crate::http::sessions::providers::is_loopback;
 use holdfast_egress::{Client, Policy, Refused, whole};
-use holdfast_types::limits;
 use reqwest::{
     Method, RequestBuilder, StatusCode, Url,
     header::{ACCEPT, CONTENT_TYPE},
 };
+
+/// The largest answer that is taken from a provider.
+const PROVIDER_ANSWER: usize = 256 << 10;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +44,7 @@ impl Fetch {
             false => policy.clone().naming(issuer),
         };
         let client = Client::new(policy, |builder| {
-            let wait = limits::PROVIDER_WAIT.into();
+            let wait = PROVIDER_WAIT.into();
             builder.connect_timeout(wait).timeout(wait).pool_max_idle_per_host(0)
         });
         Self { client, allows_loopback: here }
@@ -100,8 +103,8 @@ impl Fetch {
         let mut answer = request.header(ACCEPT, "application/json").send().await.map_err(failed)?;
         let mut response = Response { status: answer.status(), body: Vec::new() };
         while let Some(piece) = answer.chunk().await.map_err(failed)? {
-            if response.body.len() + piece.len() > limits::PROVIDER_ANSWER {
-                let most = limits::PROVIDER_ANSWER;
+            if response.body.len() + piece.len() > PROVIDER_ANSWER {
+                let most = PROVIDER_ANSWER;
                 return Err(FetchError(format!("{url} answers with more than {most} bytes")));
             }
             response.body.extend_from_slice(&piece);

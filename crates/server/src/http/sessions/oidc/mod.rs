@@ -28,10 +28,18 @@ use client::Client;
 use holdfast_api::{AuditRequest, Code, Outcome, Problem};
 use holdfast_domain::{Actor, state::Identity};
 use holdfast_egress::Policy;
-use holdfast_types::{DurationMs, Name, PersonId, cookie, limits};
+use holdfast_types::{DurationMs, Name, PersonId, cookie};
 use pending::{Pending, PendingLogin};
 use std::net::IpAddr;
 
+/// How long a login may take at its provider.
+pub const LOGIN_PENDING: DurationMs = DurationMs::from_secs(600);
+/// How long one answer of a provider may take, to its last byte.
+pub const PROVIDER_WAIT: DurationMs = DurationMs::from_secs(5);
+/// Concurrent logins that wait for one provider; further ones are rejected.
+pub const PROVIDER_ASKED: usize = 8;
+/// How long a provider's metadata and keys are cached.
+pub const PROVIDER_KEPT: DurationMs = DurationMs::from_secs(3600);
 /// Binds a login to its browser. `Lax`: the provider redirects the browser back to this site.
 const COOKIE: CookieName = CookieName { name: cookie::LOGIN, same_site: "Lax" };
 /// Maximum characters of a provider's text in a message.
@@ -64,7 +72,7 @@ impl Providers {
 
     /// The `Set-Cookie` header that stores a login in the browser, or deletes it.
     fn cookie(&self, login: &str) -> HeaderValue {
-        let life = if login.is_empty() { DurationMs::from_ms(0) } else { limits::LOGIN_PENDING };
+        let life = if login.is_empty() { DurationMs::from_ms(0) } else { LOGIN_PENDING };
         COOKIE.set(login, life, self.secure)
     }
 }
@@ -181,7 +189,7 @@ impl ProviderLogin<'_> {
         else {
             let detail = format!(
                 "it took longer than {}, was finished before, or began in another browser or window",
-                limits::LOGIN_PENDING
+                LOGIN_PENDING
             );
             return Err(Problem::new(Code::LoginExpired, detail).with_hint("begin again").into());
         };

@@ -3,16 +3,21 @@
 //! Each can be finished once, in time, in the browser that started it and by the right provider. Its data is
 //! encrypted in a cookie, so that many open logins use no memory here.
 
+use super::LOGIN_PENDING;
 use crate::{
     encryption::{AssociatedData, DataKey},
     http::sessions::{self, devices::Device},
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use holdfast_types::{Name, Timestamp, limits};
+use holdfast_types::{Name, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, sync::OnceLock};
+
+/// Completed provider logins remembered to prevent replay. Beyond that the oldest is forgotten; the provider still
+/// accepts each code only once.
+const LOGINS_BACK: usize = 1024;
 
 /// A login in progress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,7 +73,7 @@ impl Pending {
     fn use_once(&self, state: &str, started: Timestamp, now: Timestamp) -> bool {
         let mut back = self.used.lock();
         back.retain(|_, started| is_in_time(*started, now));
-        if back.len() >= limits::LOGINS_BACK {
+        if back.len() >= LOGINS_BACK {
             let oldest = back.iter().min_by_key(|(_, started)| **started).map(|(state, _)| *state);
             oldest.map(|oldest| back.remove(&oldest));
         }
@@ -77,7 +82,7 @@ impl Pending {
 }
 
 fn is_in_time(begun: Timestamp, now: Timestamp) -> bool {
-    now.since(begun) < limits::LOGIN_PENDING
+    now.since(begun) < LOGIN_PENDING
 }
 
 #[cfg(test)]
@@ -103,7 +108,7 @@ mod tests {
     fn a_login_comes_back_once_in_time_from_where_it_was_sent_to_the_browser_that_began_it() {
         let pending = Pending::default();
         let (kept, other) = (begin(&pending, "s"), begin(&pending, "other"));
-        let late = NOW.plus(limits::LOGIN_PENDING);
+        let late = NOW.plus(LOGIN_PENDING);
         let elsewhere = begin(&Pending::default(), "s");
         for (state, provider, kept, now) in [
             ("other", "corp", &kept, NOW),
@@ -124,11 +129,11 @@ mod tests {
     fn however_many_are_begun_and_come_back_none_keeps_another_from_it() {
         let pending = Pending::default();
         let first = begin(&pending, "first");
-        for nth in 0..limits::LOGINS_BACK + 5 {
+        for nth in 0..LOGINS_BACK + 5 {
             let state = nth.to_string();
             assert!(pending.take(&state, "corp", &begin(&pending, &state), NOW).is_some());
         }
-        assert_eq!(pending.used.lock().len(), limits::LOGINS_BACK);
+        assert_eq!(pending.used.lock().len(), LOGINS_BACK);
         assert!(pending.take("first", "corp", &first, NOW).is_some());
     }
 }

@@ -1,7 +1,7 @@
 //! What an adoption of many nodes is shown and confirmed by.
 
 use super::*;
-use crate::{core::Core, heartbeats::LogRef, http::confirmation};
+use crate::{core::Core, heartbeats::LogRef, http::confirmation, resources::ADOPT_NAMED};
 use holdfast_domain::{Actor, Envelope, Event, codec};
 use holdfast_log::{Batch, Log, MemoryLog};
 use holdfast_rt::{OsRandom, SimClock};
@@ -98,11 +98,11 @@ async fn a_large_fleet_is_adopted_whole_and_shown_in_bounds() {
     assert_eq!(plan.highest(), Generation::new(5_000 + NODES), "the last node is taken over as well");
     let shown = plan.shown(&core.state());
     let facts = shown.facts.as_array().expect("rows");
-    assert_eq!(facts.len(), limits::ADOPT_NODES + 1);
-    assert_eq!(facts[limits::ADOPT_NODES]["node"], format!("and {} more", 2_000 - limits::ADOPT_NODES));
+    assert_eq!(facts.len(), ADOPT_NODES + 1);
+    assert_eq!(facts[ADOPT_NODES]["node"], format!("and {} more", 2_000 - ADOPT_NODES));
     let will = shown.will.join("\n");
     assert!(will.contains("and 992 more agents: stop and remove 19840, start 0"), "{will}");
-    assert_eq!(foreign_nodes::first(&core).len(), limits::ADOPT_NODES);
+    assert_eq!(foreign_nodes::first(&core).len(), ADOPT_NODES);
 
     // Who is not named is confirmed all the same.
     let state = core.state();
@@ -125,7 +125,7 @@ async fn volumes_that_this_log_does_not_know_are_named_in_bounds() {
         renew(&core, &Lease { volumes: volumes.clone(), ..lease(nth, NodeRole::Agent, 20) }, nth);
     }
     let will = bound(&core, &core.state())["what it will do"].to_string();
-    assert_eq!(will.matches(&VolumeId::from_u128(1).to_string()).count(), limits::ADOPT_NAMED, "{will}");
+    assert_eq!(will.matches(&VolumeId::from_u128(1).to_string()).count(), ADOPT_NAMED, "{will}");
 }
 
 #[tokio::test]

@@ -16,6 +16,8 @@ use ring::signature::{
 use serde::Deserialize;
 use serde_json::Value;
 
+/// Keys of a provider that are looked at.
+const PROVIDER_KEYS: usize = 64;
 /// Maximum clock difference in seconds for `nbf`.
 const AHEAD: f64 = 60.0;
 
@@ -78,7 +80,7 @@ impl Keys {
         }
         let Set { keys } = serde_json::from_slice(text)?;
         let known = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
-        Ok(Self(known.take(limits::PROVIDER_KEYS).collect()))
+        Ok(Self(known.take(PROVIDER_KEYS).collect()))
     }
 }
 

@@ -147,8 +147,8 @@ fn keys_are_used_for_what_they_are_published_for() {
     ] {
         assert_eq!(with(&change), Err(InvalidToken::Key), "{change}");
     }
-    let many = vec![json!({ "kty": "OKP" }); limits::PROVIDER_KEYS + 5];
-    assert_eq!(keys(&json!(many)).0.len(), limits::PROVIDER_KEYS);
+    let many = vec![json!({ "kty": "OKP" }); PROVIDER_KEYS + 5];
+    assert_eq!(keys(&json!(many)).0.len(), PROVIDER_KEYS);
     assert!(Keys::read(b"{}").is_err() && Keys::read(b"<html>").is_err());
 }
 
