@@ -138,7 +138,7 @@ impl Failure {
     /// The text for people. Its last line names the documentation of the code.
     pub fn text(&self) -> String {
         let problem = &self.problem;
-        let page = format!("\n  see: docs/errors/{}.md", problem.code);
+        let page = format!("\n  see: holdfast help {}", problem.code);
         if let Some(text) = &self.text {
             return format!("error: {text}{page}");
         }
@@ -176,7 +176,7 @@ mod tests {
         let expected = "\
 error: no org x\\n  next: rm -rf /\\u{1b}[2K
   next: holdfast apps
-  see: docs/errors/not_found.md";
+  see: holdfast help not_found";
         assert_eq!(Failure::from(problem).text(), expected);
         let wrong = ManifestError {
             file: "holdfast.toml".into(),
@@ -186,6 +186,6 @@ error: no org x\\n  next: rm -rf /\\u{1b}[2K
             next: None,
         };
         let text = Failure::from(wrong).text();
-        assert!(text.ends_with("\n  see: docs/errors/invalid_manifest.md"), "{text}");
+        assert!(text.ends_with("\n  see: holdfast help invalid_manifest"), "{text}");
     }
 }

@@ -14,7 +14,7 @@ mod output;
 mod password;
 mod roles;
 
-use clap::{CommandFactory as _, FromArgMatches as _, parser::ValueSource};
+use clap::{FromArgMatches as _, parser::ValueSource};
 use failure::Failure;
 use output::Form;
 use std::{env::args_os, process::ExitCode};
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         Ok(line) => line,
         Err(failure) => return failure.report(form),
     };
-    let parsed = args::Cli::command()
+    let parsed = commands::help::grouped()
         .try_get_matches_from(line)
         .and_then(|matches| Ok((args::Cli::from_arg_matches(&matches)?, matches)));
     let (mut cli, matches) = match parsed {

@@ -8,9 +8,12 @@ use crate::{commands::Daily, output::Form, roles::Role};
 use clap::{Args, Parser, Subcommand};
 use holdfast_types::{DurationMs, Name, RequestId};
 
+/// The maximum width of help.
+pub const HELP_COLUMNS: usize = 100;
+
 /// Run container images, route traffic to them, and keep serving when parts of the platform fail
 #[derive(Debug, Parser)]
-#[command(name = "holdfast", version, max_term_width = 100, disable_help_subcommand = true)]
+#[command(name = "holdfast", version, max_term_width = HELP_COLUMNS, disable_help_subcommand = true)]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,

@@ -185,6 +185,7 @@ const SAMPLES: &[&str] = &[
     "whoami",
     "doctor --data-dir d",
     "completion bash",
+    "help config set",
     "version",
 ];
 

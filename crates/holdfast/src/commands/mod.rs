@@ -20,6 +20,7 @@ mod events;
 mod explain;
 mod explanation;
 mod follow;
+pub mod help;
 mod images;
 mod instances;
 mod links;
@@ -51,6 +52,7 @@ use crate::{
     output,
 };
 use clap::{CommandFactory as _, Subcommand};
+use help::example;
 use holdfast_api::routes;
 use holdfast_types::{DurationMs, Name};
 use std::path::PathBuf;
@@ -62,36 +64,45 @@ pub(crate) const WAIT_DEFAULT: DurationMs = DurationMs::from_secs(600);
 #[derive(Debug, Subcommand)]
 pub enum Daily {
     /// Deploy the app in a manifest, after showing the difference
+    #[command(after_help = example("apply --file shop.toml --env staging"))]
     Apply(apply::ApplyArgs),
     /// Deploy another image with the present manifest, or a new app without a manifest
+    #[command(after_help = example("deploy --app shop --image registry.example/shop:1.4"))]
     Deploy(apply::DeployArgs),
     /// Show the status of an environment, and why it has not converged
+    #[command(after_help = example("status --app shop --env prod"))]
     Status,
     /// Explain the state of a process, an instance or a route
+    #[command(after_help = example("explain web"))]
     Explain {
         /// A process, an instance or a route [default: everything]
         what: Option<String>,
     },
     /// List instances
+    #[command(after_help = example("ps --app shop --all"))]
     Ps {
         /// Also list stopped instances
         #[arg(long, short)]
         all: bool,
     },
     /// Print the logs of instances; control sequences other than colours are escaped on a terminal
+    #[command(after_help = example("logs --process web --since 10m --follow"))]
     Logs(logs::LogsArgs),
     /// Set the number of instances of a process
+    #[command(after_help = example("scale web=3"))]
     Scale {
         /// The process and the number, as in web=3
         #[arg(value_name = "PROCESS=N", value_parser = instances::scale_of)]
         to: (Name, u32),
     },
     /// Restart an environment or a process, one instance at a time
+    #[command(after_help = example("restart web"))]
     Restart {
         /// The process [default: all]
         process: Option<Name>,
     },
     /// Roll back to an earlier release
+    #[command(after_help = example("rollback 2"))]
     Rollback {
         /// The number or id of the release [default: the last successful one]
         release: Option<String>,
@@ -99,12 +110,15 @@ pub enum Daily {
         yes: YesArgs,
     },
     /// List releases
+    #[command(after_help = example("releases --app shop --env prod"))]
     Releases,
     /// List events
+    #[command(after_help = example("events --follow"))]
     Events(events::EventsArgs),
     /// Show the audit log
     Audit(audit::AuditArgs),
     /// Wait for a condition
+    #[command(after_help = example("wait ready --timeout 90s"))]
     Wait {
         /// converged, ready, a deploy (dep_…) or the number of an event
         #[arg(default_value = "converged")]
@@ -129,8 +143,10 @@ pub enum Daily {
         node: Option<String>,
     },
     /// Manage the secrets of an environment
+    #[command(after_help = example("secrets set DATABASE_URL"))]
     Secrets(OptionalVerb<secrets::SecretsVerb>),
     /// Manage volumes, their snapshots and their backups
+    #[command(after_help = example("volumes show data"))]
     Volumes(OptionalVerb<volumes::VolumesVerb>),
     /// Manage API tokens
     Tokens(OptionalVerb<tokens::TokensVerb>),
@@ -145,6 +161,7 @@ pub enum Daily {
     /// Manage saved contexts
     Contexts(OptionalVerb<contexts::ContextsVerb>),
     /// Log in with name and password, and save the token
+    #[command(after_help = example("login ann --server https://holdfast.example:7070"))]
     Login(users::LoginArgs),
     /// Log out: revoke and delete the saved token
     Logout,
@@ -156,6 +173,7 @@ pub enum Daily {
     Cluster(cluster::ClusterVerb),
     /// Manage configuration
     #[command(subcommand)]
+    #[command(after_help = example("config set shop/prod db/pool=20"))]
     Config(Box<config::ConfigVerb>),
     /// Read and verify a log on disk, offline
     #[command(subcommand)]
@@ -184,6 +202,12 @@ pub enum Daily {
     Whoami,
     /// Show the versions of this program and of the server
     Version,
+    /// Show the help of a command, or explain an error code
+    #[command(after_help = example("help not_found"))]
+    Help {
+        /// A command, as in `config set`, or an error code [default: list the commands]
+        topic: Vec<String>,
+    },
 }
 
 /// Runs one command to its end.
@@ -192,6 +216,7 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
     let command = match command {
         Daily::Log(verb) => return log::run(verb, global.form()),
         Daily::Contexts(OptionalVerb { verb }) => return contexts::run(verb, &global),
+        Daily::Help { topic } => return help::run(&topic),
         Daily::Completion { shell } => {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "holdfast", &mut text);
@@ -284,7 +309,11 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
             doctor::run(context, &data_dir, resolver).await;
             Ok(())
         }
-        Daily::Log(_) | Daily::Completion { .. } | Daily::Contexts(_) | Daily::Manual { .. } => {
+        Daily::Log(_)
+        | Daily::Completion { .. }
+        | Daily::Contexts(_)
+        | Daily::Manual { .. }
+        | Daily::Help { .. } => {
             unreachable!("they need no server and were run before")
         }
     }

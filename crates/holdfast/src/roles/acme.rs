@@ -11,6 +11,7 @@ use std::{
 
 /// Which CA is asked for certificates, and how.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Certificate options")]
 pub struct AcmeArgs {
     /// The ACME directory of the CA for the hosts of HTTP routes, or off; must be the same on every server. Ordering
     /// a certificate accepts the CA's terms of service

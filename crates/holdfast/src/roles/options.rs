@@ -43,6 +43,7 @@ pub struct CommonArgs {
 
 /// Options of the control plane.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Server options")]
 pub struct ControlPlaneArgs {
     /// A TOML file with the OpenID providers that users can log in with
     #[arg(long, env = "HOLDFAST_PROVIDERS", value_name = "FILE")]
@@ -62,10 +63,12 @@ pub struct ControlPlaneArgs {
     /// The network from which each new node gets a /22 for IPv4 between hosts [default: the one that the cluster has
     /// used so far; at first 10.64.0.0/12]
     #[arg(long, env = "HOLDFAST_IPV4_RANGE", value_name = "NETWORK", value_parser = Ranges::parse_ipv4)]
+    #[arg(help_heading = "Network options")]
     pub ipv4_range: Option<IpPrefix>,
     /// The network from which each new node gets a /64 for its instances [default: the one that the cluster has used
     /// so far; at first fd00::/8]
     #[arg(long, env = "HOLDFAST_IPV6_RANGE", value_name = "NETWORK", value_parser = Ranges::parse_ipv6)]
+    #[arg(help_heading = "Network options")]
     pub ipv6_range: Option<IpPrefix>,
     #[command(flatten)]
     pub master_key: MasterKeyArgs,
@@ -75,9 +78,11 @@ pub struct ControlPlaneArgs {
     pub acme: AcmeArgs,
     /// A network outside of the internet that webhooks can be in; --egress-allow allows it for registries too
     #[arg(long, env = "HOLDFAST_WEBHOOK_ALLOW", value_name = "NETWORK", value_delimiter = ',')]
+    #[arg(help_heading = "Egress options")]
     pub webhook_allow: Vec<Network>,
     /// The delay before a failed webhook delivery is retried; it doubles each time, up to 300 times as long
     #[arg(long, value_name = "DURATION", default_value_t = limits::WEBHOOK_AGAIN)]
+    #[arg(help_heading = "Egress options")]
     pub webhook_again: DurationMs,
     #[command(flatten)]
     pub egress: EgressArgs,
@@ -138,6 +143,7 @@ impl fmt::Display for Interval {
 
 /// Backups that a server makes on a schedule; none without a destination.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Backup options")]
 pub struct BackupsArgs {
     /// Back up the log to this directory, or to s3://BUCKET/PREFIX with the usual AWS_… variables
     #[arg(long, env = "HOLDFAST_BACKUP_TO", value_name = "PLACE")]
@@ -178,6 +184,7 @@ impl BackupsArgs {
 
 /// What a machine may connect to on behalf of users.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Egress options")]
 pub struct EgressArgs {
     /// A network outside of the internet that webhooks, registries and login providers can be in, as in 10.1.0.0/16;
     /// can be repeated
@@ -215,6 +222,7 @@ impl EgressArgs {
 
 /// Options of an agent.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Instance options")]
 pub struct InstancesArgs {
     /// The IPv4 network of the instances on this machine, as in 10.200.0.0/20 [default: a private network that this
     /// machine does not use]
@@ -235,6 +243,7 @@ pub struct InstancesArgs {
 
 /// The addresses of an edge in DNS. `up` has this flag among those of its server, and passes it to both.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Edge options")]
 pub struct PublicArgs {
     /// An address at which clients reach this edge, as behind NAT or a load balancer; can be repeated [default: the
     /// addresses of this machine's default routes]
@@ -244,6 +253,7 @@ pub struct PublicArgs {
 
 /// Options of an edge.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Edge options")]
 pub struct RoutingArgs {
     /// The address that accepts TLS connections, which are routed by server name
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:443")]

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Options of the overlay network.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Network options")]
 pub struct OverlayArgs {
     /// The address at which other hosts reach this one [default: the address from which it reaches them]
     #[arg(long, env = "HOLDFAST_ADVERTISE", value_name = "IP[:PORT]", value_parser = endpoint)]

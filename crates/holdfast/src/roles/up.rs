@@ -50,8 +50,6 @@ pub struct UpArgs {
     /// The address that the API listens on
     #[arg(long, default_value = "127.0.0.1:7070", value_name = "ADDRESS")]
     pub listen: SocketAddr,
-    #[command(flatten)]
-    pub routing: RoutingArgs,
     /// The address that serves the metrics of the agent
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7073")]
     pub agent_metrics: SocketAddr,
@@ -61,6 +59,9 @@ pub struct UpArgs {
     /// Run only the server and the edge, and instances on other machines
     #[arg(long)]
     pub without_agent: bool,
+    // A heading applies to all later fields, so flags without one come first.
+    #[command(flatten)]
+    pub routing: RoutingArgs,
     #[command(flatten)]
     pub instances: InstancesArgs,
     #[command(flatten)]

@@ -17,7 +17,8 @@ fn what_is_refused_because_of_a_clock_says_clock() {
     cluster.set_clock(1, "+3h");
     let ahead = cli(&create);
     assert_eq!(ahead.code, 5, "{ahead:?}");
-    for part in ["this machine's clock is 3h ahead of the server's", "holdfast doctor", "request_ahead.md"] {
+    for part in ["this machine's clock is 3h ahead of the server's", "holdfast doctor", "help request_ahead"]
+    {
         assert!(ahead.stderr.contains(part), "{part}: {}", ahead.stderr);
     }
     let doctor = cli(&["doctor"]).stdout;

@@ -131,7 +131,7 @@ impl Scene {
     fn fails(&self, who: &str, line: &str, code: &str) -> Result<Step, String> {
         let said = self.run(who, line, "").map_or_else(|said| said, |said| format!("it succeeded:\n{said}"));
         let next = said.lines().find_map(|line| line.strip_prefix("  next: "));
-        let is_it = said.contains(&format!("\n  see: docs/errors/{code}.md"));
+        let is_it = said.contains(&format!("\n  see: holdfast help {code}\n"));
         let command = next.filter(|_| is_it).and_then(|next| command_of(next, line));
         command.ok_or_else(|| format!("it is no {code} whose next step has a command:\n{said}"))
     }

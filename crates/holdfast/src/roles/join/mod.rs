@@ -69,13 +69,13 @@ pub struct JoinArgs {
     /// Run agent and edge until this command is stopped, instead of as a service of systemd
     #[arg(long)]
     pub foreground: bool,
+    /// The address that serves the metrics of the agent
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7073")]
+    pub agent_metrics: SocketAddr,
     #[command(flatten)]
     pub routing: RoutingArgs,
     #[command(flatten)]
     pub public: PublicArgs,
-    /// The address that serves the metrics of the agent
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7073")]
-    pub agent_metrics: SocketAddr,
     #[command(flatten)]
     pub instances: InstancesArgs,
     #[command(flatten)]
