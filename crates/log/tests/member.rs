@@ -296,6 +296,40 @@ fn a_disk_that_fails_while_space_is_looked_for_stops_the_log() {
     assert_eq!(refused.recv_timeout(PATIENCE), Ok(Err(LogStopped)));
 }
 
+/// Appends until the next segment finds no space. The last entry still fits into the reserve.
+fn fail_rotation(disk: &SimDisk, log: &MemberLog) {
+    disk.fail_next(Operation::Create, Fault::NoSpace);
+    while disk.faulted() == 0 {
+        append(log, vec![entry(Kind::Blank, "")]);
+    }
+}
+
+/// Found by the simulator: the leader refused writes forever.
+#[test]
+fn new_segment_ends_space_shortage() {
+    let disk = SimDisk::new(1);
+    Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
+    let (log, _) = member(&disk);
+    append(&log, vec![opening(id(1))]);
+    fail_rotation(&disk, &log);
+    append(&log, vec![entry(Kind::Blank, "")]);
+    assert!(!log.is_short_of_space());
+}
+
+#[test]
+fn intact_reserve_ends_space_shortage() {
+    let disk = SimDisk::new(1);
+    Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
+    // An earlier start has left more than the reserve, so there is nothing to allocate.
+    let options = Options { reserve_bytes: 64 << 10, ..small() };
+    let mut wal = Wal::open(share(&disk), Path::new(DIR), options).expect("opens").0;
+    wal.append(&[opening(id(1))]).expect("appends");
+    drop(wal);
+    let (log, _) = member(&disk);
+    fail_rotation(&disk, &log);
+    soon("the shortage to end", || !log.is_short_of_space());
+}
+
 fn alone(disk: &SimDisk) -> (ClusterLog, Deaths) {
     let options = ClusterOptions { wal: small(), ..ClusterOptions::default() };
     let (fatal, deaths) = fatal();

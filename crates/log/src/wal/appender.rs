@@ -360,13 +360,11 @@ impl Wal {
         let file = self.last_file();
         // If the full reserve does not fit, reserve only what is needed.
         for goal in [end + self.options.reserve_bytes, end] {
-            if goal <= self.reserved {
-                return Ok(());
-            }
-            match file.allocate(goal) {
+            let allocated = if goal > self.reserved { file.allocate(goal) } else { Ok(()) };
+            match allocated {
                 Ok(()) => {
                     self.short = goal == end && self.options.reserve_bytes > 0;
-                    self.reserved = goal;
+                    self.reserved = self.reserved.max(goal);
                     return Ok(());
                 }
                 Err(error) if error.is_no_space() => {
@@ -382,7 +380,7 @@ impl Wal {
         unreachable!("the last goal returns")
     }
 
-    /// Begins a new segment. All entries of the last one are durable.
+    /// Begins a new segment with a full reserve. All entries of the last one are durable.
     fn rotate(&mut self) -> Result<(), GroupError> {
         let disk = &*self.store.disk;
         let before = self.tail();
@@ -401,6 +399,7 @@ impl Wal {
         // Releases the unused reserve. If that fails, the file only keeps some zeroes.
         let _best_effort = self.last_file().set_len(self.used());
         self.reserved = reserved;
+        self.short = false;
         self.store.change().segments.push(Segment::new(before, path, file));
         Ok(())
     }
