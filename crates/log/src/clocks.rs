@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Clocks {
     /// The time of this member's own clock.
     pub own: Timestamp,
-    /// Cluster time; none while the clocks of too few voters are known.
+    /// Cluster time; none until the clocks of a majority of the voters are known.
     pub time: Option<Timestamp>,
     /// How far each known clock is ahead of cluster time, in milliseconds.
     pub members: BTreeMap<NodeId, i64>,

@@ -8,14 +8,14 @@
 use bytes::Bytes;
 use holdfast_log::{
     AppendError, Batch, Kind, Log,
-    cluster::{Alone, ClusterLog, Failover, Options as ClusterOptions, Promotion},
+    cluster::{Alone, ClusterLog, Failover, Member, Options as ClusterOptions, Promotion},
     wal::{
         self, DurableState, Incarnation, LogStopped, MemberLog, Mistake, NewCluster, Options, RawEntry, Vote,
         Wal, epoch_payload,
     },
 };
-use holdfast_rt::{Disk, DiskError, Fault, Operation, SimDisk, ThreadSpawner};
-use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
+use holdfast_rt::{Disk, DiskError, Fault, Operation, SimClock, SimDisk, ThreadSpawner};
+use holdfast_types::{DurationMs, Epoch, EventId, Index, NodeId, Term, Timestamp, limits};
 use std::{
     path::Path,
     sync::{
@@ -379,6 +379,34 @@ fn where_an_operator_decides_nobody_stands_whose_log_names_another_at_its_end() 
 
 fn leads(log: &ClusterLog) {
     soon("authority", || log.authority().borrow().is_some());
+}
+
+/// Found by the simulator: the leader's clock alone set the time until the next health check.
+#[test]
+fn one_clock_cannot_set_time_after_adding_a_voter() {
+    let disk = SimDisk::new(1);
+    Wal::create(&share(&disk), Path::new(DIR), "grows", id(1)).expect("creates");
+    let (noon, second) = (Timestamp::from_ms(1_800_000_000_000), DurationMs::from_secs(1));
+    let clock = Arc::new(SimClock::new(noon));
+    let options = ClusterOptions { wal: small(), clock: clock.clone(), ..ClusterOptions::default() };
+    let opened =
+        ClusterLog::open(share(&disk), Path::new(DIR), options, &ThreadSpawner, Arc::new(Alone), fatal().0);
+    let log = opened.expect("opens").0;
+    leads(&log);
+    let time = || log.clocks().and_then(|clocks| clocks.time);
+    assert_eq!(time(), Some(noon));
+
+    // The new member never responds: the changes take effect but time out, and its clock stays unknown.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let timeout = Duration::from_millis(10);
+    soon("a second voter", || {
+        let _timed_out = runtime.block_on(log.add_learner(id(2), Member::default(), timeout));
+        let _timed_out = runtime.block_on(log.set_voters([id(1), id(2)].into(), timeout));
+        log.status().voters.len() == 2
+    });
+    clock.set(noon.plus(DurationMs::from_secs(3600)));
+    clock.advance(second);
+    assert_eq!(time(), Some(noon.plus(second)));
 }
 
 #[test]

@@ -5,7 +5,6 @@
 
 use super::{
     log::{Borrowed, ClusterLog, Inner, lock},
-    members::Status,
     raft_storage::StateMachine,
     transport::{Message, TransportError},
     type_config::{Member, TypeConfig},
@@ -114,7 +113,8 @@ pub(super) struct Monitor {
     formats: BTreeMap<NodeId, u32>,
     members: BTreeSet<NodeId>,
     unfit: Unfit,
-    voters: BTreeSet<NodeId>,
+    /// The last cluster time that this member knew as a voter, and the steady time then.
+    last_time: Option<(Timestamp, Timestamp)>,
     /// Members whose clocks were off at the last check.
     off: BTreeSet<NodeId>,
     /// A deliberate mistake, for tests.
@@ -122,12 +122,18 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn among(voters: impl Iterator<Item = NodeId>, mistake: Option<Mistake>) -> Self {
-        Self { voters: voters.collect(), mistake, ..Self::default() }
+    pub(super) fn new(mistake: Option<Mistake>) -> Self {
+        Self { mistake, ..Self::default() }
     }
 
     /// Compares the clocks of all members.
-    fn clocks(&mut self, node: NodeId, own: Timestamp, steady: Timestamp) -> Clocks {
+    fn clocks(
+        &mut self,
+        node: NodeId,
+        voters: &BTreeSet<NodeId>,
+        own: Timestamp,
+        steady: Timestamp,
+    ) -> Clocks {
         if self.mistake == Some(Mistake::OwnTime) {
             return Clocks::of_one(own);
         }
@@ -142,9 +148,17 @@ impl Monitor {
         let mut all: BTreeMap<_, _> =
             self.checked.iter().map(|(id, checked)| (*id, carried(checked))).collect();
         all.insert(node, Reading { reached: own, give: DurationMs::default() });
-        let (voters, before, is_mixed) = (&self.voters, &self.off, !self.mute.is_empty());
-        let clocks = Clocks::of(&Known { node, all, voters, before, is_mixed });
+        let (before, is_mixed) = (&self.off, !self.mute.is_empty());
+        let mut clocks = Clocks::of(&Known { node, all, voters, before, is_mixed });
         self.off.clone_from(&clocks.off);
+        if is_mixed || !voters.contains(&node) {
+            self.last_time = None;
+        } else if let Some(time) = clocks.time {
+            self.last_time = Some((time, steady));
+        } else {
+            // A new voter has not reported its clock yet. Without a time, a leader would use its own clock.
+            clocks.time = self.last_time.map(|(time, then)| time.plus(steady.since(then)));
+        }
         clocks
     }
 }
@@ -168,9 +182,11 @@ impl ClusterLog {
 
     /// The clocks of all members, as far as they are known.
     pub(super) fn read_clocks(&self) -> Clocks {
+        // Not cached: a change of the voters takes effect as soon as it is appended.
+        let voters = self.0.raft.metrics().borrow_watched().membership_config.voter_ids().collect();
         let clock = &self.0.clock;
         let (own, steady) = (clock.now(), clock.steady());
-        lock(&self.0.monitor).clocks(self.node(), own, steady)
+        lock(&self.0.monitor).clocks(self.node(), &voters, own, steady)
     }
 
     /// Sets or clears a reason that the log cannot detect itself.
@@ -184,10 +200,9 @@ impl ClusterLog {
         lock(&self.0.monitor).mute.contains(&node)
     }
 
-    /// Stores the current voters and members, and drops removed members.
-    fn know(&self, voters: BTreeSet<NodeId>, members: &BTreeMap<NodeId, Member>) {
+    /// Stores the current members, and drops removed ones.
+    fn know(&self, members: &BTreeMap<NodeId, Member>) {
         let mut monitor = lock(&self.0.monitor);
-        monitor.voters = voters;
         monitor.members = members.keys().copied().collect();
         monitor.checked.retain(|node, _| members.contains_key(node));
         monitor.mute.retain(|node| members.contains_key(node));
@@ -309,8 +324,8 @@ pub(super) async fn check_others(raft: Raft<TypeConfig, StateMachine>, own: Arc<
         leader = metrics.borrow_watched().current_leader;
         let Some(inner) = own.get().and_then(Weak::upgrade) else { continue };
         let borrowed = Borrowed::of(inner);
-        let Status { members, voters, .. } = borrowed.log().status();
-        borrowed.log().know(voters, &members);
+        let members = borrowed.log().status().members;
+        borrowed.log().know(&members);
         for (node, member) in members.into_iter().filter(|(node, _)| asked.insert(*node)) {
             answers.push(ask(borrowed.clone(), node, member, leader == Some(node)));
         }

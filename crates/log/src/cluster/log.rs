@@ -244,7 +244,7 @@ impl ClusterLog {
         let (fence_tell, fence) = watch::channel(log.fenced());
         let (rpc_timeout, failover) = (options.election.1, options.failover);
         let (catch_up, log_, clock) = (options.catch_up, Arc::clone(&log), Arc::clone(&options.clock));
-        let monitor = Monitor::among(members.voter_ids(), options.wal.mistake);
+        let monitor = Monitor::new(options.wal.mistake);
         let network = Network { transport: Arc::clone(&transport), log: log_, catch_up };
         let gate = Arc::new(Mutex::new(ProposalQueue::default()));
         let (authority_tell, authority) = watch::channel(None);
