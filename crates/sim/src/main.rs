@@ -2,6 +2,9 @@
 //! `KIND=disk`, `KIND=cluster` or `KIND=hosts`.
 //! `ONLY=3,8` runs the first seed's round of a cluster with only these faults, and
 //! prints its narrative.
+//!
+//! A run goes on after a failure. It explains the first of each kind, and ends with one line per kind that names all
+//! failing seeds.
 
 #![allow(
     clippy::disallowed_methods,
@@ -10,15 +13,45 @@
 )]
 
 use holdfast_sim::{
-    cluster::{self, Tally, cluster_round},
+    Violation,
+    cluster::{self, cluster_round},
     hosts::{self, hosts_round},
 };
-use std::{collections::BTreeSet, ops::Range, process::ExitCode, sync::Mutex, thread, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    ops::Range,
+    panic::{RefUnwindSafe, catch_unwind},
+    process::ExitCode,
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+    time::Instant,
+};
 
 /// Lines of a failed round's narrative that are shown.
 const LINES: usize = 80;
 /// Every counter must be nonzero after this many rounds.
 const MANY: u64 = 200;
+/// The name of the violation for a round that panicked. Such a round has no narrative.
+const PANICKED: &str = "round_panicked";
+
+/// The result of all rounds of one kind.
+struct Outcome {
+    failures: BTreeMap<u64, Violation>,
+    /// The counters that stayed zero.
+    never: Vec<&'static str>,
+}
+
+impl Outcome {
+    /// The lowest failing seed that has a narrative.
+    fn first(&self) -> Option<(u64, &'static str)> {
+        let mut failures = self.failures.iter().map(|(seed, violation)| (*seed, violation.invariant));
+        failures.find(|(_, invariant)| *invariant != PANICKED)
+    }
+}
 
 fn number(variable: &str, default: u64) -> Result<u64, String> {
     match std::env::var(variable) {
@@ -27,60 +60,52 @@ fn number(variable: &str, default: u64) -> Result<u64, String> {
     }
 }
 
-/// Rounds on one bad disk. Whether one broke an invariant.
-fn disk(seeds: Range<u64>) -> bool {
-    match holdfast_sim::rounds(seeds.clone(), None) {
-        Ok(tally) => {
-            println!("disk, seeds {seeds:?}: every invariant holds; {tally}");
-            false
-        }
-        Err((seed, violation)) => {
-            println!("disk, seed {seed}: {violation}\n  again: KIND=disk FROM={seed} make sim SEEDS=1");
-            true
-        }
-    }
+/// Rounds on one bad disk.
+fn disks(seeds: &Range<u64>) -> Outcome {
+    let (sum, failures) =
+        share("disk", seeds, holdfast_sim::Tally::plus, |seed| holdfast_sim::round(seed, None));
+    println!("disk: {sum}");
+    Outcome { failures, never: Vec::new() }
 }
 
-/// Rounds of clusters, until one breaks an invariant.
-fn clusters(seeds: Range<u64>, sum: &Mutex<Tally>) -> bool {
-    for seed in seeds {
+/// Rounds of clusters. Only the first failure is shrunk, because that is slow.
+fn clusters(seeds: &Range<u64>) -> Outcome {
+    let (sum, failures) = share("cluster", seeds, cluster::Tally::plus, |seed| {
         let round = cluster_round(seed, None, &None);
-        if let Some(violation) = &round.violation {
-            println!("cluster, seed {seed}: {violation}");
-            let (only, round) = cluster::least(seed, None, violation.invariant);
-            tell(&round.story);
-            let only: Vec<String> = only.iter().map(u64::to_string).collect();
-            let only = only.join(",");
-            println!("  again: KIND=cluster FROM={seed} ONLY={only} make sim SEEDS=1");
-            println!("  whole: KIND=cluster FROM={seed} make sim SEEDS=1");
-            return true;
-        }
-        let mut sum = sum.lock().expect("no thread panics while it holds this");
-        *sum = sum.plus(&round.tally);
+        round.violation.map_or(Ok(round.tally), Err)
+    });
+    println!("cluster: {sum}");
+    let outcome = Outcome { failures, never: sum.never() };
+    if let Some((seed, invariant)) = outcome.first() {
+        println!("cluster, seed {seed}, with the fewest faults:");
+        let (only, round) = cluster::least(seed, None, invariant);
+        tell(&round.story, LINES);
+        println!("  again: KIND=cluster FROM={seed} ONLY={} make sim SEEDS=1", join(&only, ","));
     }
-    false
+    outcome
 }
 
-/// Rounds of hosts, until one breaks an invariant.
-fn of_hosts(seeds: Range<u64>, sum: &Mutex<hosts::Tally>) -> bool {
-    let lines = if seeds.end - seeds.start == 1 { usize::MAX } else { LINES };
-    for seed in seeds {
+/// Rounds of hosts.
+fn of_hosts(seeds: &Range<u64>) -> Outcome {
+    let (sum, failures) = share("hosts", seeds, hosts::Tally::plus, |seed| {
         let round = hosts_round(seed, None);
-        if let Some(violation) = &round.violation {
-            round.story[round.story.len().saturating_sub(lines)..]
-                .iter()
-                .for_each(|line| println!("  {line}"));
-            println!("hosts, seed {seed}: {violation}\n  whole: KIND=hosts FROM={seed} make sim SEEDS=1");
-            return true;
-        }
-        let mut sum = sum.lock().expect("no thread panics while it holds this");
-        *sum = sum.plus(&round.tally);
+        round.violation.map_or(Ok(round.tally), Err)
+    });
+    println!("hosts: {sum}");
+    let outcome = Outcome { failures, never: sum.never() };
+    if let Some((seed, _)) = outcome.first() {
+        println!("hosts, seed {seed}:");
+        tell(&hosts_round(seed, None).story, if seeds.end - seeds.start == 1 { usize::MAX } else { LINES });
     }
-    false
+    outcome
 }
 
-fn tell(story: &[String]) {
-    for line in &story[story.len().saturating_sub(LINES)..] {
+fn join<'a>(numbers: impl IntoIterator<Item = &'a u64>, separator: &str) -> String {
+    numbers.into_iter().map(u64::to_string).collect::<Vec<_>>().join(separator)
+}
+
+fn tell(story: &[String], lines: usize) {
+    for line in &story[story.len().saturating_sub(lines)..] {
         println!("  {line}");
     }
 }
@@ -91,7 +116,7 @@ fn only(seed: u64, text: &str) -> Result<bool, String> {
     let troubles = numbers.collect::<Result<BTreeSet<u64>, _>>();
     let troubles = troubles.map_err(|_| format!("ONLY wants numbers with commas, not {text:?}"))?;
     let round = cluster_round(seed, None, &Some(troubles));
-    tell(&round.story);
+    tell(&round.story, LINES);
     match &round.violation {
         Some(violation) => println!("cluster, seed {seed}: {violation}"),
         None => println!("cluster, seed {seed}: every invariant holds"),
@@ -99,36 +124,58 @@ fn only(seed: u64, text: &str) -> Result<bool, String> {
     Ok(round.violation.is_some())
 }
 
-/// Prints the totals of all rounds. Returns whether an expected case never occurred.
-fn sum_up(kind: &str, count: u64, sum: &dyn std::fmt::Display, never: &[&str]) -> bool {
-    println!("{kind}: {sum}");
-    if count >= MANY && !never.is_empty() {
-        println!("{kind}: in {count} rounds there was never any of {never:?}; the harness is broken");
+/// Prints the last line of a kind. Returns whether it failed.
+fn sum_up(kind: &str, seeds: &Range<u64>, Outcome { failures, never }: &Outcome) -> bool {
+    if !failures.is_empty() {
+        println!("{kind}, seeds {seeds:?}: {} failed: {}", failures.len(), join(failures.keys(), ", "));
         return true;
     }
+    if seeds.end - seeds.start >= MANY && !never.is_empty() {
+        println!("{kind}, seeds {seeds:?}: there was never any of {never:?}; the harness is broken");
+        return true;
+    }
+    println!("{kind}, seeds {seeds:?}: every invariant holds");
     false
 }
 
-/// Shares the seeds among threads; how many of them found something.
-fn share(what: &str, seeds: Range<u64>, run: impl Fn(Range<u64>) -> bool + Copy + Send) -> usize {
+/// Runs every seed, on all cores. Returns the totals of the rounds that passed, and the violations by seed.
+fn share<T: Copy + Default + Send>(
+    kind: &str,
+    seeds: &Range<u64>,
+    plus: fn(T, &T) -> T,
+    run: impl Fn(u64) -> Result<T, Violation> + RefUnwindSafe + Sync,
+) -> (T, BTreeMap<u64, Violation>) {
     let begun = Instant::now();
-    let count = seeds.end - seeds.start;
-    let threads = thread::available_parallelism().map_or(1, |threads| threads.get() as u64);
-    let each = count.div_ceil(threads).max(1);
-    let failed = thread::scope(|scope| {
-        let part = |thread: u64| {
-            let start = (seeds.start + thread * each).min(seeds.end);
-            start..(start + each).min(seeds.end)
-        };
-        let parts: Vec<_> = (0..threads).map(part).map(|part| scope.spawn(move || run(part))).collect();
-        parts.into_iter().map(|part| part.join().unwrap_or(true)).filter(|failed| *failed).count()
+    let next = AtomicU64::new(seeds.start);
+    let results = Mutex::new((T::default(), BTreeMap::new()));
+    let panicked = |_| Err(Violation { invariant: PANICKED, what: "see the message above".to_owned() });
+    let work = || {
+        for seed in
+            iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|seed| *seed < seeds.end)
+        {
+            let result = catch_unwind(|| run(seed)).unwrap_or_else(panicked);
+            let (sum, failures) = &mut *results.lock().expect("no thread panics while it holds this");
+            match result {
+                Ok(tally) => *sum = plus(*sum, &tally),
+                Err(violation) => {
+                    println!("{kind}, seed {seed}: {violation}");
+                    println!("  whole: KIND={kind} FROM={seed} make sim SEEDS=1");
+                    failures.insert(seed, violation);
+                }
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
     });
-    let seconds = begun.elapsed().as_secs_f64();
+    let (count, seconds) = (seeds.end - seeds.start, begun.elapsed().as_secs_f64());
     println!(
-        "{what}: {count} rounds in {seconds:.1} s, {:.1} each second",
+        "{kind}: {count} rounds in {seconds:.1} s, {:.1} each second",
         count as f64 / seconds.max(0.001)
     );
-    failed
+    results.into_inner().expect("no thread panics while it holds this")
 }
 
 fn main() -> ExitCode {
@@ -150,25 +197,17 @@ fn main() -> ExitCode {
         };
     }
     let kind = std::env::var("KIND").unwrap_or_default();
-    let mut failed = 0;
     if !["", "disk", "cluster", "hosts"].contains(&kind.as_str()) {
         eprintln!("KIND wants disk, cluster or hosts, not {kind:?}");
         return ExitCode::from(2);
     }
-    if kind.is_empty() || kind == "disk" {
-        failed += share("disk", from..from + seeds, disk);
+    let seeds = from..from + seeds;
+    let kinds = [("disk", disks as fn(&Range<u64>) -> Outcome), ("cluster", clusters), ("hosts", of_hosts)];
+    let chosen = kinds.into_iter().filter(|(name, _)| kind.is_empty() || kind == *name);
+    let outcomes: Vec<_> = chosen.map(|(name, run)| (name, run(&seeds))).collect();
+    let mut failed = false;
+    for (name, outcome) in &outcomes {
+        failed |= sum_up(name, &seeds, outcome);
     }
-    if kind.is_empty() || kind == "cluster" {
-        let sum = Mutex::default();
-        failed += share("cluster", from..from + seeds, |seeds| clusters(seeds, &sum));
-        let sum = *sum.lock().expect("every thread has ended");
-        failed += usize::from(failed == 0 && sum_up("cluster", seeds, &sum, &sum.never()));
-    }
-    if kind.is_empty() || kind == "hosts" {
-        let sum = Mutex::default();
-        failed += share("hosts", from..from + seeds, |seeds| of_hosts(seeds, &sum));
-        let sum = *sum.lock().expect("every thread has ended");
-        failed += usize::from(failed == 0 && sum_up("hosts", seeds, &sum, &sum.never()));
-    }
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -14,7 +14,7 @@ use holdfast_log::{
 use holdfast_rt::{Disk, Fault, Operation, Random, SimDisk, SimRandom};
 use holdfast_server::{Answer, Proposal, Sequencer};
 use holdfast_types::{DurationMs, EventId, NodeId, Timestamp};
-use std::{path::Path, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc};
 
 const DIR: &str = "/log";
 const NODE: NodeId = NodeId::from_u128(1);
@@ -38,13 +38,16 @@ tally! {
     sealed,
 }
 
-/// Runs the rounds of these seeds, until one breaks an invariant: then its seed and what it broke.
-pub fn rounds(seeds: std::ops::Range<u64>, mistake: Option<Mistake>) -> Result<Tally, (u64, Violation)> {
-    let mut sum = Tally::default();
+/// Runs the rounds of all these seeds. Returns the totals of those that passed, and the violations by seed.
+pub fn rounds(seeds: Range<u64>, mistake: Option<Mistake>) -> (Tally, BTreeMap<u64, Violation>) {
+    let (mut sum, mut failures) = (Tally::default(), BTreeMap::new());
     for seed in seeds {
-        sum = sum.plus(&round(seed, mistake).map_err(|violation| (seed, violation))?);
+        match round(seed, mistake) {
+            Ok(tally) => sum = sum.plus(&tally),
+            Err(violation) => drop(failures.insert(seed, violation)),
+        }
     }
-    Ok(sum)
+    (sum, failures)
 }
 
 /// Runs one round.

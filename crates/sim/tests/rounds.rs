@@ -12,10 +12,8 @@ fn seeds(part: u64) -> std::ops::Range<u64> {
 fn hold(part: u64) {
     let seeds = seeds(part);
     let rounds_run = seeds.end - seeds.start;
-    let tally = match rounds(seeds, None) {
-        Ok(tally) => tally,
-        Err((seed, violation)) => panic!("seed {seed}: {violation}"),
-    };
+    let (tally, failures) = rounds(seeds, None);
+    assert!(failures.is_empty(), "{failures:#?}");
     // The rounds must have been what they claim to be; a handful of them shows nothing of the kind.
     if rounds_run >= 50 {
         assert!(tally.crashes > rounds_run && tally.crashes_in_recovery > rounds_run / 10, "{tally:?}");
@@ -54,7 +52,7 @@ fn a_round_is_the_same_each_time() {
 
 /// In how many of 500 rounds a mistake is noticed.
 fn noticed(mistake: Mistake) -> usize {
-    (0..500).filter(|seed| round(*seed, Some(mistake)).is_err()).count()
+    rounds(0..500, Some(mistake)).1.len()
 }
 
 #[test]
