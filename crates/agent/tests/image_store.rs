@@ -263,9 +263,12 @@ async fn a_registry_may_not_redirect_to_private_addresses_by_default() {
     };
     let inner = Fake::start(from.clone());
     let port = inner.port;
-    let outer = Fake::start(move |path| match path.ends_with(manifest.hex()) {
-        true => from(path),
-        false => Answer::Elsewhere(format!("http://127.0.0.1:{port}{path}")),
+    let outer = Fake::start(move |path| {
+        if path.ends_with(manifest.hex()) {
+            from(path)
+        } else {
+            Answer::Elsewhere(format!("http://127.0.0.1:{port}{path}"))
+        }
     });
     let image = pin(format!("127.0.0.1:{}/shop:1", outer.port), &wanted);
     let error = bench.store().ensure(&image).await.expect_err("a blob is inside");

@@ -142,17 +142,19 @@ pub fn lines(key: &ConfigKey, before: Option<Side<'_>>, after: Option<Side<'_>>)
 
 /// The same of a key that has a value before and after.
 fn replaced(key: &ConfigKey, before: Side<'_>, after: Side<'_>) -> Vec<String> {
-    let kinds = match before.kind == after.kind {
-        true => String::new(),
-        false => format!("  ({}, was {})", after.kind, before.kind),
+    let kinds = if before.kind == after.kind {
+        String::new()
+    } else {
+        format!("  ({}, was {})", after.kind, before.kind)
     };
     if before.is_short() && after.is_short() {
         // Do not reveal whether a secret has changed.
         let stays =
             after.kind != ValueKind::Secret && (before.kind, before.value) == (after.kind, after.value);
-        return vec![match stays {
-            true => format!("  ~ {key} = {}", after.short()),
-            false => format!("  ~ {key} = {} → {}{kinds}", before.short(), after.short()),
+        return vec![if stays {
+            format!("  ~ {key} = {}", after.short())
+        } else {
+            format!("  ~ {key} = {} → {}{kinds}", before.short(), after.short())
         }];
     }
     let mut text = vec![format!("  ~ {key}{kinds}")];
@@ -223,10 +225,11 @@ pub fn difference(view: &ChangeView) -> Vec<String> {
 /// The difference of one key: the current value against the proposed one, and what was published since the draft.
 fn three_way(change: &ChangeRow, row: &ThreeWayRow) -> Vec<String> {
     let is_published = change.stage == ChangeStage::Published;
-    let (now, now_version) = match is_published {
+    let (now, now_version) = if is_published {
         // The current value is the result of this change or of a later one.
-        true => (row.base.as_ref(), row.base_version),
-        false => (row.now.as_ref(), row.now_version),
+        (row.base.as_ref(), row.base_version)
+    } else {
+        (row.now.as_ref(), row.now_version)
     };
     let (after, why) = match (&row.proposed, &row.inherited) {
         (PutBody::Set(body), _) => (Some(Side::from(body)), None),

@@ -130,9 +130,8 @@ impl Listed for WebhookRow {
     const COLUMNS: &'static [Column<Self>] = &[
         ("Webhook", |webhook, _| Cell::text(&webhook.name)),
         ("URL", |webhook, _| Cell::text(&webhook.url)),
-        ("Events", |webhook, _| match webhook.events.is_empty() {
-            true => Cell::text("all"),
-            false => Cell::text(webhook.events.join(", ")),
+        ("Events", |webhook, _| {
+            if webhook.events.is_empty() { Cell::text("all") } else { Cell::text(webhook.events.join(", ")) }
         }),
         ("Delivered", |webhook, _| Cell::text(webhook.delivered)),
         ("Given up", |webhook, _| Cell::text(webhook.given_up)),

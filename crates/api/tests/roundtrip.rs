@@ -407,10 +407,7 @@ proptest! {
         let code = Code::ALL[place];
         let outcome = [Outcome::Executed, Outcome::NotExecuted, Outcome::Unknown][outcome];
         let problem = Problem::new(code, seed.text.clone()).with_outcome(outcome);
-        let problem = match seed.some {
-            true => problem.with_hint("x").with_path("y").with_request(RequestId::from_u128(seed.bits)),
-            false => problem,
-        };
+        let problem = if seed.some {problem.with_hint("x").with_path("y").with_request(RequestId::from_u128(seed.bits))} else {problem};
         let problem = same(problem);
         prop_assert_eq!(problem.status, code.status());
         prop_assert_eq!(problem.exit_code() == 7, outcome == Outcome::Unknown || code.exit_code() == 7);

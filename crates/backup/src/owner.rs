@@ -79,9 +79,10 @@ impl Store {
         }
         let (store, asked, Owner { cluster: owner, since }) = (self.to_string(), cluster.to_owned(), owner);
         let has_ours = survey(self, key).await.is_ok_and(|all| all.iter().any(|one| one.of.is(cluster)));
-        Err(match has_ours {
-            true => ObjectError::Overtaken { store, owner, since, asked },
-            false => ObjectError::OtherCluster { store, owner, since, asked },
+        Err(if has_ours {
+            ObjectError::Overtaken { store, owner, since, asked }
+        } else {
+            ObjectError::OtherCluster { store, owner, since, asked }
         })
     }
 

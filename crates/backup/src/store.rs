@@ -329,9 +329,10 @@ impl Store {
     /// Writes or replaces an object, and verifies it by reading it back.
     pub(crate) async fn put_verified(&self, name: &str, bytes: Bytes) -> Result<(), ObjectError> {
         self.put(name, bytes.clone(), Put::Over).await?;
-        match self.get(name, bytes.len()).await? == bytes {
-            true => Ok(()),
-            false => Err(self.damaged(name, 0, "it does not read back as it was written")),
+        if self.get(name, bytes.len()).await? == bytes {
+            Ok(())
+        } else {
+            Err(self.damaged(name, 0, "it does not read back as it was written"))
         }
     }
 

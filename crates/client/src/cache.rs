@@ -93,9 +93,10 @@ impl Cache {
             Err(error) if error.is_not_found() => return Ok(Found::Nothing),
             Err(error) => return Err(error),
         };
-        let read = match size > limits::CONFIG_CACHE {
-            true => Err(format!("it has {size} bytes")),
-            false => self.decode(&self.disk.read(&self.path)?),
+        let read = if size > limits::CONFIG_CACHE {
+            Err(format!("it has {size} bytes"))
+        } else {
+            self.decode(&self.disk.read(&self.path)?)
         };
         match read {
             Ok((document, confirmed)) => Ok(Found::Copy { document, confirmed }),

@@ -115,10 +115,7 @@ impl ServerSelector {
         let found = &mut self.servers[place];
         found.failures = found.failures.saturating_add(1);
         let doubled = CONFIG_RETRY_MIN.as_ms() << found.failures.min(16);
-        let least = match found.failures >= CONFIG_BREAKER {
-            true => CONFIG_BREAKER_REST.as_ms(),
-            false => 0,
-        };
+        let least = if found.failures >= CONFIG_BREAKER { CONFIG_BREAKER_REST.as_ms() } else { 0 };
         let wait = DurationMs::from_ms(doubled.clamp(least, limits::CONFIG_RETRY_MAX.as_ms()));
         found.not_before = now + jittered(wait.into(), random);
         self.at = (place + 1) % self.servers.len();

@@ -140,9 +140,10 @@ impl Action {
         let words = self.command.split(' ').map(|word| filled(word, form).unwrap_or_default());
         let mut line = vec!["holdfast".to_owned()];
         for word in words.chain((self.arguments)(form)) {
-            match word.is_empty() {
-                false => line.push(shell::quoted(&word)),
-                true => drop(line.pop_if(|option| option.starts_with("--"))),
+            if word.is_empty() {
+                drop(line.pop_if(|option| option.starts_with("--")))
+            } else {
+                line.push(shell::quoted(&word))
             }
         }
         line.join(" ")

@@ -27,9 +27,10 @@ pub(crate) fn maybe_time(at: Option<Timestamp>, now: Timestamp, otherwise: &str)
 }
 
 fn ago(at: Timestamp, now: Timestamp) -> String {
-    match at > now {
-        true => format!("in {}", span(at.since(now).as_ms())),
-        false => format!("{} ago", span(now.since(at).as_ms())),
+    if at > now {
+        format!("in {}", span(at.since(now).as_ms()))
+    } else {
+        format!("{} ago", span(now.since(at).as_ms()))
     }
 }
 

@@ -153,12 +153,11 @@ async fn refuse(
     if may_be_secret(page, action, &form, problem.code).await {
         form.0.push((KIND_UNKNOWN.to_owned(), "yes".to_owned()));
     }
-    let again = match form.get(EXPLAINED).is_empty() && problem.outcome == Outcome::NotExecuted {
-        true => {
-            let returned = Returned { action, form: form.without_secret(), problem: problem.clone() };
-            page.render_again(form.get(forms::PAGE), returned).await
-        }
-        false => None,
+    let again = if form.get(EXPLAINED).is_empty() && problem.outcome == Outcome::NotExecuted {
+        let returned = Returned { action, form: form.without_secret(), problem: problem.clone() };
+        page.render_again(form.get(forms::PAGE), returned).await
+    } else {
+        None
     };
     let response = again.unwrap_or_else(|| {
         let content = submit_results::failed(page, action, &form, problem, is_sent);
@@ -196,9 +195,10 @@ fn name_field(action: &Action, form: &FormData, problem: Problem) -> Problem {
     let field = column.and_then(|column| last_field(&action.request_body(form).to_string(), column));
     let (Some(why), Some(field)) = (why, field) else { return problem };
     let expected = why.rsplit_once(", expected ").map_or("", |(_, expected)| expected);
-    let detail = match ["u8", "u32", "u64"].contains(&expected) {
-        true => format!("{field}: {:?} is not a number that it can be", form.get(&field)),
-        false => format!("{field}: {why}"),
+    let detail = if ["u8", "u32", "u64"].contains(&expected) {
+        format!("{field}: {:?} is not a number that it can be", form.get(&field))
+    } else {
+        format!("{field}: {why}")
     };
     Problem { title: "Invalid input".to_owned(), detail, path: Some(field), ..problem }
 }

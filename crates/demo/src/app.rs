@@ -338,9 +338,10 @@ async fn ask_both() -> io::Result<()> {
         stream.write_all(question).await.map_err(failed)?;
         let mut answer = [0; 64];
         let length = stream.read(&mut answer).await.map_err(failed)?;
-        match answer[..length].starts_with(wanted.as_bytes()) {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("{place} answers something else"))),
+        if answer[..length].starts_with(wanted.as_bytes()) {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("{place} answers something else")))
         }
     };
     ask("DEMO_DATABASE", b"PING\r\n", "+PONG").await?;

@@ -65,9 +65,10 @@ impl Chapter<'_> {
     /// Checks that PostgreSQL runs once, on this host.
     fn runs_on(&self, at: usize) -> Outcome {
         let hosts: Vec<usize> = self.site.running(APP).into_iter().map(|(at, _)| at).collect();
-        match hosts == [at] {
-            true => Ok(()),
-            false => Err(Failure(format!("PostgreSQL should run on host {at} alone, and runs on {hosts:?}"))),
+        if hosts == [at] {
+            Ok(())
+        } else {
+            Err(Failure(format!("PostgreSQL should run on host {at} alone, and runs on {hosts:?}")))
         }
     }
 

@@ -146,9 +146,10 @@ pub(crate) fn asker(state: &State, actor: Actor) -> Option<&Person> {
 
 /// Whether a user is unchanged since the request was authorized.
 pub(crate) fn unmoved(person: &Person, context: &Context) -> Result<(), Rejection> {
-    match context.judged.is_some_and(|judged| person.changed > judged) {
-        true => Err(Rejection::AuthorityMoved(person.name.clone())),
-        false => Ok(()),
+    if context.judged.is_some_and(|judged| person.changed > judged) {
+        Err(Rejection::AuthorityMoved(person.name.clone()))
+    } else {
+        Ok(())
     }
 }
 
@@ -197,10 +198,7 @@ pub(crate) fn conflict(what: impl Into<String>, is: impl Into<String>, cannot: &
 /// Rejects a count above its limit.
 pub(crate) fn at_most<N: TryInto<u64>>(what: impl Into<String>, count: N, limit: N) -> Result<(), Rejection> {
     let [count, limit] = [count, limit].map(|number| number.try_into().unwrap_or(u64::MAX));
-    match count > limit {
-        true => Err(Rejection::TooMany { what: what.into(), limit }),
-        false => Ok(()),
-    }
+    if count > limit { Err(Rejection::TooMany { what: what.into(), limit }) } else { Ok(()) }
 }
 
 impl State {

@@ -81,9 +81,10 @@ impl<V: View> Checkpointed<V> {
             return;
         }
         let checkpoint = self.checkpoint;
-        let result = match envelope.id == checkpoint.next() {
-            true => self.view.apply(envelope),
-            false => Err(Fault::Gap { checkpoint, given: envelope.id }),
+        let result = if envelope.id == checkpoint.next() {
+            self.view.apply(envelope)
+        } else {
+            Err(Fault::Gap { checkpoint, given: envelope.id })
         };
         match result {
             Ok(()) => self.checkpoint = envelope.id,

@@ -251,9 +251,10 @@ async fn read_hello(client: &mut TcpStream) -> Result<Hello, Outcome> {
         let mut of_postgres = None;
         let fed = CHUNK.with_borrow_mut(|chunk| {
             let room = &mut chunk[..reader.room()];
-            let read = match std::mem::take(&mut is_first) {
-                true => (&*SockRef::from(&*client)).read(room),
-                false => client.try_read(room),
+            let read = if std::mem::take(&mut is_first) {
+                (&*SockRef::from(&*client)).read(room)
+            } else {
+                client.try_read(room)
             };
             let bytes = match read {
                 Ok(0) => return Err(Outcome::ClientLeft),

@@ -36,9 +36,10 @@ impl Annotated {
     /// # Errors
     /// The annotations are invalid.
     pub fn read(value: Json) -> Result<Self, String> {
-        match value.as_object().is_some_and(is_annotated) {
-            true => serde_json::from_value(value).map_err(|error| error.to_string()),
-            false => Ok(Self { kind: None, value, description: None, tags: None }),
+        if value.as_object().is_some_and(is_annotated) {
+            serde_json::from_value(value).map_err(|error| error.to_string())
+        } else {
+            Ok(Self { kind: None, value, description: None, tags: None })
         }
     }
 
@@ -53,9 +54,10 @@ impl Annotated {
             tags: self.tags.filter(|tags| !tags.is_empty()),
             value: self.value,
         };
-        match is_plain && annotated.description.is_none() && annotated.tags.is_none() {
-            true => annotated.value,
-            false => serde_json::to_value(annotated).expect("values are plain data"),
+        if is_plain && annotated.description.is_none() && annotated.tags.is_none() {
+            annotated.value
+        } else {
+            serde_json::to_value(annotated).expect("values are plain data")
         }
     }
 }

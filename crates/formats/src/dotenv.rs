@@ -35,10 +35,7 @@ pub struct Variable {
 
 /// A value for a variable: a string of type JSON stays JSON.
 pub fn value(kind: ValueKind, value: &Json) -> Json {
-    match kind == ValueKind::Json && value.is_string() {
-        true => value.to_string().into(),
-        false => value.clone(),
-    }
+    if kind == ValueKind::Json && value.is_string() { value.to_string().into() } else { value.clone() }
 }
 
 /// Values as variables by their names: text unchanged, everything else as JSON.
@@ -97,9 +94,10 @@ fn quoted(text: &str) -> Option<String> {
     if !text.is_empty() && text.bytes().all(is_clear) && !is_typed(text) {
         return Some(text.to_owned());
     }
-    let is_kept = match text.contains('\'') {
-        false => !text.contains("${") && !text.contains(r"\\") && !text.ends_with('\\'),
-        true => !text.contains(['"', '$', '`', '\\']),
+    let is_kept = if text.contains('\'') {
+        !text.contains(['"', '$', '`', '\\'])
+    } else {
+        !text.contains("${") && !text.contains(r"\\") && !text.ends_with('\\')
     };
     let quote = if text.contains('\'') { '"' } else { '\'' };
     (is_kept && !text.contains('\r')).then(|| format!("{quote}{text}{quote}"))

@@ -26,9 +26,10 @@ pub(crate) fn parsed(text: &str) -> Option<Number> {
     }
     // JSON requires a digit on both sides of the point.
     let zero = |missing: bool| if missing { "0" } else { "" };
-    let (point, before, behind) = match digits.contains('.') {
-        true => (".", zero(whole.is_empty()), zero(!has_digit(fraction))),
-        false => ("", "", ""),
+    let (point, before, behind) = if digits.contains('.') {
+        (".", zero(whole.is_empty()), zero(!has_digit(fraction)))
+    } else {
+        ("", "", "")
     };
     serde_json::from_str(&format!("{sign}{before}{whole}{point}{behind}{fraction}")).ok()
 }

@@ -217,9 +217,10 @@ fn weight(value: &Json) -> usize {
 
 pub(crate) fn write(fields: &Fields) -> String {
     let mut out = String::new();
-    match fields.is_empty() {
-        true => out.push_str("{}\n"),
-        false => mapping(&mut out, fields, 0),
+    if fields.is_empty() {
+        out.push_str("{}\n")
+    } else {
+        mapping(&mut out, fields, 0)
     }
     out
 }
@@ -227,9 +228,10 @@ pub(crate) fn write(fields: &Fields) -> String {
 fn mapping(out: &mut String, fields: &Fields, indent: usize) {
     for (name, value) in fields {
         let name = text(name);
-        let _infallible = match name.len() > KEY {
-            true => write!(out, "{:indent$}? {name}\n{:indent$}:", "", ""),
-            false => write!(out, "{:indent$}{name}:", ""),
+        let _infallible = if name.len() > KEY {
+            write!(out, "{:indent$}? {name}\n{:indent$}:", "", "")
+        } else {
+            write!(out, "{:indent$}{name}:", "")
         };
         node(out, value, indent + 2);
     }
@@ -257,10 +259,8 @@ fn node(out: &mut String, value: &Json, indent: usize) {
             };
             let _infallible = writeln!(out, " |{chomp}");
             for line in value.split_terminator('\n') {
-                let _infallible = match line.is_empty() {
-                    true => writeln!(out),
-                    false => writeln!(out, "{:indent$}{line}", ""),
-                };
+                let _infallible =
+                    if line.is_empty() { writeln!(out) } else { writeln!(out, "{:indent$}{line}", "") };
             }
         }
         Json::String(value) => out.extend([" ", &text(value), "\n"]),

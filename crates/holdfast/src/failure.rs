@@ -104,13 +104,13 @@ impl Failure {
 
     fn unreachable(error: &ClientError) -> Self {
         let up = error.starts_server();
-        let hint = match error.is_stranger() {
+        let hint = if error.is_stranger() {
             // A recovered cluster has another authority; only an operator knows that it was recovered.
-            true => {
-                "holdfast cluster status, on the machine of a server, shows its fingerprint; only if it is this one: \
+
+            "holdfast cluster status, on the machine of a server, shows its fingerprint; only if it is this one: \
                  --server URL#sha256=…"
-            }
-            false => &up,
+        } else {
+            &up
         };
         Self::new(Code::Unavailable, format!("{error}; nothing was sent"), hint)
     }

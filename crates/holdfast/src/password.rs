@@ -68,9 +68,10 @@ fn line(from: impl BufRead) -> Result<Password, Failure> {
     from.take(bound).read_line(&mut text).map_err(unreadable)?;
     let text = text.strip_suffix('\n').unwrap_or(&text);
     let text = text.strip_suffix('\r').unwrap_or(text);
-    match text.is_empty() {
-        true => Err(Failure::usage("nothing was given", "type it, or pipe it in as one line")),
-        false => Ok(Password::new(text)),
+    if text.is_empty() {
+        Err(Failure::usage("nothing was given", "type it, or pipe it in as one line"))
+    } else {
+        Ok(Password::new(text))
     }
 }
 

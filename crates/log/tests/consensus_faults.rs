@@ -93,9 +93,10 @@ impl Cluster {
     fn make(&mut self, node: NodeId) {
         let disk = SimDisk::new(7);
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        match node == id(1) {
-            true => Wal::create(&shared, Path::new(DIR), NAME, node).expect("made"),
-            false => Wal::create_member(&shared, Path::new(DIR), NAME, node).expect("made"),
+        if node == id(1) {
+            Wal::create(&shared, Path::new(DIR), NAME, node).expect("made")
+        } else {
+            Wal::create_member(&shared, Path::new(DIR), NAME, node).expect("made")
         }
         self.disks.insert(node, Slow::on(disk));
         self.start(node);

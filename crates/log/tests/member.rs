@@ -158,9 +158,10 @@ fn a_damaged_note_of_what_is_committed_never_leaves_a_snapshot_ahead() {
         let event = plain(&disk);
         drop(member(&disk));
         let note = Path::new(DIR).join("committed");
-        match lost {
-            true => disk.remove(&note).expect("removes"),
-            false => disk.damage(&note, |bytes| bytes[20] ^= 1),
+        if lost {
+            disk.remove(&note).expect("removes")
+        } else {
+            disk.damage(&note, |bytes| bytes[20] ^= 1)
         }
         let (log, _) = member(&disk);
         assert_eq!(log.head().event, event, "a snapshot is a witness");

@@ -57,9 +57,12 @@ fn hostname() -> String {
 
 impl LockFile {
     fn is_stale(&self, id: &Id, now: Timestamp) -> bool {
-        let has_ended = |pid| match pid == rustix::process::getpid() {
-            true => !guard(&HELD).contains(id),
-            false => test_kill_process(pid) == Err(rustix::io::Errno::SRCH),
+        let has_ended = |pid| {
+            if pid == rustix::process::getpid() {
+                !guard(&HELD).contains(id)
+            } else {
+                test_kill_process(pid) == Err(rustix::io::Errno::SRCH)
+            }
         };
         parse_time(&self.time).is_none_or(|time| now.since(time) > REPOSITORY_LOCK_STALE)
             || (self.hostname == hostname() && Pid::from_raw(self.pid.max(0)).is_some_and(has_ended))

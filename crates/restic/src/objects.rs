@@ -162,9 +162,10 @@ impl Objects {
     /// A whole file, checked against the hash that is its name.
     pub(crate) fn get(&self, kind: Kind, id: &Id) -> Result<Bytes> {
         let bytes = self.get_unchecked(kind, id)?;
-        match kind == Kind::Config || hash(&bytes) == *id {
-            true => Ok(bytes),
-            false => Err(self.damaged(format!("{} is not as it was written", kind.name(id)))),
+        if kind == Kind::Config || hash(&bytes) == *id {
+            Ok(bytes)
+        } else {
+            Err(self.damaged(format!("{} is not as it was written", kind.name(id))))
         }
     }
 

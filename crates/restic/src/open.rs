@@ -39,9 +39,10 @@ impl Repository {
     /// There is none, the password is wrong, it is damaged, or the store fails.
     pub fn open(url: &str, store: &BackupStore, runtime: Handle, cancel: CancellationToken) -> Result<Self> {
         let objects = Objects::open(url, &store.variables, runtime, cancel)?;
-        match exists(&objects)? {
-            true => Self::unlock(objects, &store.password),
-            false => Err(Error::NoRepository { url: url.into() }),
+        if exists(&objects)? {
+            Self::unlock(objects, &store.password)
+        } else {
+            Err(Error::NoRepository { url: url.into() })
         }
     }
 
@@ -109,9 +110,10 @@ fn exists(objects: &Objects) -> Result<bool> {
 
 fn find_key(objects: &Objects, password: &str) -> Result<MasterKey> {
     let ids = objects.list(Kind::Key)?;
-    let mut failure = match ids.is_empty() {
-        true => objects.damaged("it has no key"),
-        false => Error::WrongPassword { url: objects.url.clone() },
+    let mut failure = if ids.is_empty() {
+        objects.damaged("it has no key")
+    } else {
+        Error::WrongPassword { url: objects.url.clone() }
     };
     for id in ids.keys().take(KEYS) {
         let file = match objects.get(Kind::Key, id) {

@@ -123,9 +123,10 @@ impl Repository {
             uses.push(Use { blob, pack: *pack, at });
             at += blob.plain_length();
         }
-        match at == size {
-            true => Ok(uses),
-            false => Err(self.objects.damaged(format!("the image has {at} bytes, not {size}"))),
+        if at == size {
+            Ok(uses)
+        } else {
+            Err(self.objects.damaged(format!("the image has {at} bytes, not {size}")))
         }
     }
 

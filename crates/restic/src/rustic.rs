@@ -87,10 +87,11 @@ impl ReadBackend for Backend {
 
     fn read_partial(&self, of: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
         let range = u64::from(offset)..u64::from(offset) + u64::from(length);
-        self.call(|objects| match range.is_empty() {
-            true => Ok(Bytes::new()),
-            false => objects.get_range(kind(of), id, range),
-        })
+        self.call(
+            |objects| {
+                if range.is_empty() { Ok(Bytes::new()) } else { objects.get_range(kind(of), id, range) }
+            },
+        )
     }
 
     fn warmup_path(&self, of: FileType, id: &Id) -> String {

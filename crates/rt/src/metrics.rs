@@ -147,9 +147,10 @@ async fn answer(mut stream: TcpStream, text: &(impl Fn() -> String + Sync)) -> i
             return Ok(());
         }
     }
-    let (status, body) = match request.starts_with(b"GET /metrics ") {
-        true => ("200 OK", text()),
-        false => ("404 Not Found", "not found: only GET /metrics is served here\n".to_owned()),
+    let (status, body) = if request.starts_with(b"GET /metrics ") {
+        ("200 OK", text())
+    } else {
+        ("404 Not Found", "not found: only GET /metrics is served here\n".to_owned())
     };
     let length = body.len();
     let head = format!(

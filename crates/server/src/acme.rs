@@ -307,9 +307,10 @@ impl holdfast_acme::Host for Leader {
         Failpoint::ChallengeOffered.reached();
         // A dead edge must not stop renewals.
         let (state, (observed, now)) = (self.core.state(), self.core.observed());
-        match live_edges(&state, &observed, now).any(|edge| edge.generation >= generation) {
-            true => Ok(()),
-            false => Err(HostError("no edge has taken the challenge; see holdfast nodes".to_owned())),
+        if live_edges(&state, &observed, now).any(|edge| edge.generation >= generation) {
+            Ok(())
+        } else {
+            Err(HostError("no edge has taken the challenge; see holdfast nodes".to_owned()))
         }
     }
 

@@ -52,10 +52,7 @@ fn run(program: &str, arguments: &[&str]) -> Outcome {
     let failed = |why: &str| Failure::new(format!("{program} {}", arguments.join(" ")), why.trim());
     let output = Command::new(program).args(arguments).output();
     let output = output.map_err(|error| failed(&error.to_string()))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(failed(&String::from_utf8_lossy(&output.stderr))),
-    }
+    if output.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
 }
 
 fn ip(arguments: &str) -> Outcome {

@@ -68,9 +68,10 @@ fn client(text: &str) -> Result<(), Wrong> {
     if text.is_empty() || text.len() > CONFIG_CLIENT {
         return Err("wants 1 to 128 characters".into());
     }
-    match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/@".contains(&byte)) {
-        true => Ok(()),
-        false => Err("wants letters, digits, dots, underscores, hyphens, slashes and @".into()),
+    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/@".contains(&byte)) {
+        Ok(())
+    } else {
+        Err("wants letters, digits, dots, underscores, hyphens, slashes and @".into())
     }
 }
 

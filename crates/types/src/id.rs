@@ -160,10 +160,7 @@ impl FromStr for RequestId {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
         // Only a UUID has this length.
-        let found = match text.len() == UUID {
-            true => uuid_of_version_7(text),
-            false => text.parse().ok().map(Self),
-        };
+        let found = if text.len() == UUID { uuid_of_version_7(text) } else { text.parse().ok().map(Self) };
         found.ok_or_else(|| ParseError::new("RequestId", text, "wants a ULID or a UUIDv7"))
     }
 }

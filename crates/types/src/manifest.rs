@@ -383,9 +383,10 @@ pub enum Strategy {
 impl DeployPolicy {
     /// How long new instances must stay healthy: as declared, or the default, for which a short deadline leaves room.
     pub fn settling(&self) -> DurationMs {
-        match self.stable == limits::DEPLOY_STABLE {
-            true => self.stable.min(DurationMs::from_ms(self.deadline.as_ms() / 4)),
-            false => self.stable,
+        if self.stable == limits::DEPLOY_STABLE {
+            self.stable.min(DurationMs::from_ms(self.deadline.as_ms() / 4))
+        } else {
+            self.stable
         }
     }
 }

@@ -94,9 +94,10 @@ impl FromStr for Stages {
             named += stage.clients.len();
             stages.push(stage);
         }
-        match named > CONFIG_NAMED_CLIENTS {
-            true => Err(wrong("wants at most 256 clients by name")),
-            false => Ok(Self(stages.into())),
+        if named > CONFIG_NAMED_CLIENTS {
+            Err(wrong("wants at most 256 clients by name"))
+        } else {
+            Ok(Self(stages.into()))
         }
     }
 }

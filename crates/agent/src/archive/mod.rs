@@ -55,9 +55,10 @@ fn names(path: &Path) -> io::Result<Vec<&OsStr>> {
 }
 
 fn check_depth(depth: usize) -> io::Result<()> {
-    match depth > VOLUME_COPY_DEPTH {
-        true => Err(io::Error::other(format!("it is nested deeper than {}", VOLUME_COPY_DEPTH))),
-        false => Ok(()),
+    if depth > VOLUME_COPY_DEPTH {
+        Err(io::Error::other(format!("it is nested deeper than {}", VOLUME_COPY_DEPTH)))
+    } else {
+        Ok(())
     }
 }
 
@@ -170,9 +171,10 @@ impl<W: Write> Packing<W> {
         let mut file = File::from(fs::openat(dir, name, flags, Mode::empty())?);
         self.archive.append_file(path, &mut file)?;
         let after = file.metadata()?;
-        match (after.len(), after.modified()?) == (meta.len(), meta.modified()?) {
-            true => Ok(None),
-            false => Err(io::Error::other("it changed while it was read")),
+        if (after.len(), after.modified()?) == (meta.len(), meta.modified()?) {
+            Ok(None)
+        } else {
+            Err(io::Error::other("it changed while it was read"))
         }
     }
 }

@@ -231,9 +231,10 @@ impl Server {
         };
         let Some(asker) = table.at(from) else {
             // Only instances may query names, and only the agent the status.
-            return Some(match from == self.own && question.is_status() {
-                true => question.answer_text(&self.report(&servers)),
-                false => question.refuse(RCODE::Refused),
+            return Some(if from == self.own && question.is_status() {
+                question.answer_text(&self.report(&servers))
+            } else {
+                question.refuse(RCODE::Refused)
             });
         };
         self.asked.fetch_add(1, Ordering::Relaxed);
@@ -244,9 +245,10 @@ impl Server {
         // The host may use this resolver too, which must not query itself.
         let servers: Vec<SocketAddr> =
             servers.iter().copied().filter(|server| server.ip() != self.own).collect();
-        let answer = match servers.is_empty() {
-            true => Err(NoAnswer),
-            false => nameservers::ask(&servers, &self.preferred, bytes, protocol).await,
+        let answer = if servers.is_empty() {
+            Err(NoAnswer)
+        } else {
+            nameservers::ask(&servers, &self.preferred, bytes, protocol).await
         };
         Some(match answer {
             Ok(answer) if protocol == Protocol::Udp => question.fit(answer),

@@ -122,9 +122,10 @@ impl Table {
     /// The name of an address for this instance, if it belongs to an instance of the same environment.
     pub(crate) fn name_of(&self, asker: &Entry, address: IpAddr) -> Option<String> {
         let entry = self.at(address).filter(|entry| entry.org == asker.org && entry.env == asker.env)?;
-        Some(match entry.app == asker.app {
-            true => format!("{}.{TOP}", entry.process),
-            false => format!("{}.{}.{TOP}", entry.process, entry.app),
+        Some(if entry.app == asker.app {
+            format!("{}.{TOP}", entry.process)
+        } else {
+            format!("{}.{}.{TOP}", entry.process, entry.app)
         })
     }
 }

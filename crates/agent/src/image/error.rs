@@ -140,10 +140,13 @@ impl PullError {
                 ImageErrorKind::Invalid
             }
             Self::Full { .. } => ImageErrorKind::DiskFull,
-            Self::Disk(source) | Self::Fetch(FetchError::Store { source, .. }) => match is_full(source) {
-                true => ImageErrorKind::DiskFull,
-                false => ImageErrorKind::Store,
-            },
+            Self::Disk(source) | Self::Fetch(FetchError::Store { source, .. }) => {
+                if is_full(source) {
+                    ImageErrorKind::DiskFull
+                } else {
+                    ImageErrorKind::Store
+                }
+            }
         };
         let PinnedImage { reference, digest } = image.clone();
         ImageError { kind, reference, digest, cause: self.to_string() }

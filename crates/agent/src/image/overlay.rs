@@ -150,9 +150,10 @@ mod tests {
         };
         let upper = Upper { dir: &dir_, work: &work };
         for by_handles in [false, true] {
-            match by_handles {
-                false => attach(&layers, upper, &root).expect("mounted"),
-                true => attach_by_handles(&layers, Some(upper), &root).expect("mounted"),
+            if by_handles {
+                attach_by_handles(&layers, Some(upper), &root).expect("mounted")
+            } else {
+                attach(&layers, upper, &root).expect("mounted")
             }
             check(&root);
             fs::write(root.join("new"), "").expect("it can be written to");

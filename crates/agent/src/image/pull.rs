@@ -180,14 +180,13 @@ fn unpack(
     let (diff, mount_point) = (dir.join("diff"), dir.join("below"));
     fs::create_dir_all(&diff)?;
     let visible = layer::visible(below);
-    let lower = match visible.is_empty() {
-        true => None,
-        false => {
-            fs::create_dir(&mount_point)?;
-            let view = overlay::view(&visible, &mount_point)?;
-            fs::remove_dir(&mount_point)?;
-            Some(view)
-        }
+    let lower = if visible.is_empty() {
+        None
+    } else {
+        fs::create_dir(&mount_point)?;
+        let view = overlay::view(&visible, &mount_point)?;
+        fs::remove_dir(&mount_point)?;
+        Some(view)
     };
     let mut budget = below
         .last()

@@ -239,9 +239,10 @@ impl ImageStore {
         let mut freed = store.blobs.evict(&is_enough)?.bytes();
         loop {
             freed += store.remove_unused_layers()?;
-            let unused_since = match is_enough() {
-                true => now - Duration::from(IMAGE_UNUSED),
-                false => now + Duration::from(IMAGE_UNUSED),
+            let unused_since = if is_enough() {
+                now - Duration::from(IMAGE_UNUSED)
+            } else {
+                now + Duration::from(IMAGE_UNUSED)
             };
             let Some(oldest) = store.state.lock().take_oldest(keep, unused_since) else { break };
             fs::remove_file(record::path(&store.records(), &oldest)).or_else(ok_if_missing)?;

@@ -284,9 +284,10 @@ impl Supervisor {
                 self.crashed(exit);
                 self.pause(backoff.next_wait()).await;
             } else {
-                let detail = match self.shared.journal.is_new_boot() {
-                    true => "it ended when its host went down",
-                    false => "it had ended when the agent started",
+                let detail = if self.shared.journal.is_new_boot() {
+                    "it ended when its host went down"
+                } else {
+                    "it had ended when the agent started"
                 };
                 self.crashed(Exit { reason: Reason::Killed, detail: detail.into() });
             }
@@ -505,9 +506,10 @@ impl Supervisor {
         drop(volumes);
         self.ended();
         let survivors = survivors.get().map_or_else(|| process.survivors(), Vec::as_slice);
-        let problem = match stopped_in_time {
-            true => exit_reason::cut_off(&programs, survivors, signal),
-            false => Some(exit_reason::killed_after_grace(&programs, signal, grace)),
+        let problem = if stopped_in_time {
+            exit_reason::cut_off(&programs, survivors, signal)
+        } else {
+            Some(exit_reason::killed_after_grace(&programs, signal, grace))
         };
         if let Some(problem) = &problem {
             tracing::warn!(instance = %self.id, "it {problem}");

@@ -159,9 +159,8 @@ impl Cursor {
 
     /// The current end of the log.
     pub(crate) fn end(&self) -> Position {
-        let size = |last: &OpenFile| match last.is_compressed {
-            true => u64::MAX,
-            false => last.file.metadata().map_or(0, |found| found.len()),
+        let size = |last: &OpenFile| {
+            if last.is_compressed { u64::MAX } else { last.file.metadata().map_or(0, |found| found.len()) }
         };
         self.files
             .last()

@@ -400,9 +400,10 @@ fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBu
     let oldest = now.minus(LOGS_KEPT);
     let (mut envs, mut surplus) = (BTreeMap::<String, Vec<ArchivedLog>>::new(), Vec::new());
     for log in logs {
-        match log.ended < oldest {
-            true => surplus.push(log.path),
-            false => envs.entry(log.env.clone()).or_default().push(log),
+        if log.ended < oldest {
+            surplus.push(log.path)
+        } else {
+            envs.entry(log.env.clone()).or_default().push(log)
         }
     }
     let sum = |logs: &Vec<ArchivedLog>| logs.iter().map(|log| log.size).sum::<u64>();

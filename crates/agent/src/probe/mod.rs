@@ -83,12 +83,11 @@ impl HealthTracker {
     /// For an instance that has just started, or that was ready when it was adopted. Without `health` it is probed by
     /// whether it listens.
     pub(crate) fn new(health: Option<&Health>, was_ready: bool, now: Instant) -> Self {
-        let state = match was_ready {
-            true => State::Ready { failures: 0 },
-            false => {
-                let report_after = PROBE_LATE.into();
-                State::Waiting { since: now, report_after, reported: String::new() }
-            }
+        let state = if was_ready {
+            State::Ready { failures: 0 }
+        } else {
+            let report_after = PROBE_LATE.into();
+            State::Waiting { since: now, report_after, reported: String::new() }
         };
         let is_exec = health.is_some_and(|health| health.kind == HealthKind::Exec);
         let first = if is_exec { PROBE_EXEC_FIRST } else { PROBE_FIRST };

@@ -161,9 +161,10 @@ impl Top<'_> {
         if access == Access::Waiting {
             return Ok(false);
         }
-        match is_empty {
-            true => self.fill(content.as_deref(), (uid, gid))?,
-            false => lchown(self.dir, Some(uid), Some(gid))?,
+        if is_empty {
+            self.fill(content.as_deref(), (uid, gid))?
+        } else {
+            lchown(self.dir, Some(uid), Some(gid))?
         }
         Ok(true)
     }

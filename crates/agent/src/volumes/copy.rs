@@ -76,9 +76,10 @@ impl Volumes {
         if all.len() >= VOLUME_COPIES {
             return Err(format!("its node runs {} copies already; wait for one", all.len()));
         }
-        match all.insert(id) {
-            true => Ok(Running { all: Arc::clone(&self.copies.0), volume }),
-            false => Err("another copy of the volume is running; wait for it".into()),
+        if all.insert(id) {
+            Ok(Running { all: Arc::clone(&self.copies.0), volume })
+        } else {
+            Err("another copy of the volume is running; wait for it".into())
         }
     }
 }

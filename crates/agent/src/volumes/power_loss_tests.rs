@@ -91,9 +91,10 @@ impl Storage for Pool {
 
     fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error> {
         let image = self.get(id)?.ok_or_else(|| holdfast_pool::Error::NotFound(id.to_string()))?;
-        match self.is_mounted.get() {
-            true => Err(holdfast_pool::Error::NeedsUnmount),
-            false => self.set(id, Some(Image { size: size.max(image.size), ..image })),
+        if self.is_mounted.get() {
+            Err(holdfast_pool::Error::NeedsUnmount)
+        } else {
+            self.set(id, Some(Image { size: size.max(image.size), ..image }))
         }
     }
 

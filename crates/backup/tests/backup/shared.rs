@@ -146,11 +146,10 @@ async fn fm_b2_a_place_that_was_taken_is_parted_and_both_can_go_on() {
         let (world, other) = taken(&others_key).await;
         let shares_key = others_key.id() == key().id();
         let found = parting(&world.store, &key(), None).await;
-        match shares_key {
-            true => {
-                assert!(matches!(&found, Err(RepairError::Several { clusters, .. }) if clusters.len() == 2))
-            }
-            false => assert_eq!(found.expect("one cluster").owner, CLUSTER),
+        if shares_key {
+            assert!(matches!(&found, Err(RepairError::Several { clusters, .. }) if clusters.len() == 2))
+        } else {
+            assert_eq!(found.expect("one cluster").owner, CLUSTER)
         }
         let missing = parting(&world.store, &key(), Some("nobody")).await;
         assert!(matches!(missing, Err(RepairError::NotThere { .. })), "{missing:?}");

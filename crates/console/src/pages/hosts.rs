@@ -102,9 +102,10 @@ fn host(nth: usize, node: &NodeRow) -> Markup {
 }
 
 fn shortened(text: &str, chars: usize) -> String {
-    match text.chars().count() > chars {
-        true => text.chars().take(chars - 1).chain(['…']).collect(),
-        false => text.to_owned(),
+    if text.chars().count() > chars {
+        text.chars().take(chars - 1).chain(['…']).collect()
+    } else {
+        text.to_owned()
     }
 }
 

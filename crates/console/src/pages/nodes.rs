@@ -103,10 +103,8 @@ fn links(nodes: &[NodeRow]) -> Markup {
     let mut links: Vec<_> =
         nodes.iter().flat_map(|node| node.links.iter().map(move |link| (&node.name, link))).collect();
     links.sort_by_key(|(_, link)| link.is_up());
-    let caption = match links.len() > LINKS {
-        true => format!("Links: {LINKS} of {}", links.len()),
-        false => "Links".to_owned(),
-    };
+    let caption =
+        if links.len() > LINKS { format!("Links: {LINKS} of {}", links.len()) } else { "Links".to_owned() };
     table(
         "links",
         &caption,

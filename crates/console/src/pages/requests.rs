@@ -19,16 +19,17 @@ pub(crate) static ACTIONS: &[Action] = &[Action::new("void", "Void this request"
 /// `GET /requests`, with the id to look up.
 pub(crate) async fn show(page: PageContext) -> Response {
     let id = page.url.param("id").trim().to_owned();
-    let content = match id.is_empty() {
-        true => Ok(html! {}),
-        false => page.get(&routes::REQUEST, &[&id], "").await.map(|state| {
+    let content = if id.is_empty() {
+        Ok(html! {})
+    } else {
+        page.get(&routes::REQUEST, &[&id], "").await.map(|state| {
             html! {
                 (render(&state, page.now))
                 @if state.state == RequestVerdict::NotSeen {
                     (Forms::default().hidden("id", &id).show(&page, ACTIONS))
                 }
             }
-        }),
+        })
     };
     let content = content.map(|found| html! { h1 { "Requests" } (search(&id)) (found) });
     page.render("Requests", Refresh::OnEvents, content)

@@ -25,10 +25,7 @@ pub(super) fn correct(state: &State, to: Timestamp, spent: &Spent, context: &Con
     }
     // Verdicts forgotten since the ids were collected must not belong among them.
     let are_all = requests.horizon() == spent.horizon;
-    let (ids, since) = match are_all {
-        true => (spent.ids.clone(), spent.since),
-        false => (Vec::new(), to),
-    };
+    let (ids, since) = if are_all { (spent.ids.clone(), spent.since) } else { (Vec::new(), to) };
     let is_known = are_all || requests.forgotten() < to;
     let least = if is_known { since.max(to) } else { requests.forgotten().plus(DurationMs::from_ms(1)) };
     let horizon = requests.horizon().min(least);

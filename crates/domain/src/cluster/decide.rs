@@ -126,12 +126,13 @@ fn peer_address(peer: &str) -> Result<(), Rejection> {
             && (bracketed || !host.contains(':'))
             && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
-    match sound && is_plain(peer) {
-        true => Ok(()),
-        false => Err(Rejection::Invalid {
+    if sound && is_plain(peer) {
+        Ok(())
+    } else {
+        Err(Rejection::Invalid {
             what: format!("the address {:?} for peers", shown(peer)),
             why: "must be host:port, of at most 300 characters",
-        }),
+        })
     }
 }
 

@@ -459,10 +459,7 @@ impl<'s> Walk<'s> {
 
 /// With how many of these a value is compared: texts are found at once, others one after another.
 fn compared(options: &[serde_json::Value]) -> usize {
-    match options.iter().all(|option| option.is_string() || option.is_null()) {
-        true => 1,
-        false => options.len(),
-    }
+    if options.iter().all(|option| option.is_string() || option.is_null()) { 1 } else { options.len() }
 }
 
 /// The positions of a pattern with its repetitions expanded, an upper bound on the attempts per character:

@@ -177,9 +177,10 @@ impl Value {
 
 /// The place of the first control character, in characters. A string has none; text may have some, as its lines do.
 pub fn control_character(text: &str) -> Option<usize> {
-    match text.is_ascii() {
-        true => text.bytes().position(|byte| byte.is_ascii_control()),
-        false => text.chars().position(char::is_control),
+    if text.is_ascii() {
+        text.bytes().position(|byte| byte.is_ascii_control())
+    } else {
+        text.chars().position(char::is_control)
     }
 }
 
@@ -210,9 +211,10 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
         }
         ValueKind::Text => {
             let wanted = "text";
-            return match text(wanted)?.contains('\0') {
-                true => Err(Unfit::new(wanted, "it has a zero character")),
-                false => Ok(bytes.to_vec()),
+            return if text(wanted)?.contains('\0') {
+                Err(Unfit::new(wanted, "it has a zero character"))
+            } else {
+                Ok(bytes.to_vec())
             };
         }
         ValueKind::Secret => {
@@ -245,9 +247,10 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
     }
     let mut out = Vec::with_capacity(bytes.len());
     json.write(&mut out);
-    match out.len() > limits::CONFIG_VALUE {
-        true => Err(Unfit::new("at most 1 MiB", format!("its canonical form has {} bytes", out.len()))),
-        false => Ok(out),
+    if out.len() > limits::CONFIG_VALUE {
+        Err(Unfit::new("at most 1 MiB", format!("its canonical form has {} bytes", out.len())))
+    } else {
+        Ok(out)
     }
 }
 

@@ -106,9 +106,8 @@ pub struct Outgoing {
 
 /// How many are before a place, of what is in order.
 fn before<T: Clone>(all: &Vector<T>, is_before: impl Fn(&T) -> bool) -> usize {
-    let place = all.binary_search_by(|one| match is_before(one) {
-        true => std::cmp::Ordering::Less,
-        false => std::cmp::Ordering::Greater,
+    let place = all.binary_search_by(|one| {
+        if is_before(one) { std::cmp::Ordering::Less } else { std::cmp::Ordering::Greater }
     });
     let (Ok(place) | Err(place)) = place;
     place
@@ -169,10 +168,7 @@ impl NamespaceRow {
         let out = out.filter(|out| out.release == newest && out.ended.is_none_or(|ended| ended > event));
         let Some(out) = out else { return newest };
         let now = out.moves.iter().rev().find(|(since, _)| *since <= event).map(|(_, stage)| *stage);
-        match stage(newest).is_some_and(|stage| Some(stage) <= now) {
-            true => newest,
-            false => newest - 1,
-        }
+        if stage(newest).is_some_and(|stage| Some(stage) <= now) { newest } else { newest - 1 }
     }
 
     /// The next event after this one that changed the release of some readers.

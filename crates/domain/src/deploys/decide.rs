@@ -79,9 +79,10 @@ pub(crate) fn content(manifest: &Manifest, image: &PinnedImage) -> [u8; 32] {
     struct First<'a>(#[serde(with = "first")] &'a Manifest, &'a holdfast_types::Digest);
     #[derive(serde::Serialize)]
     struct AsText<'a>(#[serde(with = "as_text")] &'a Manifest, &'a holdfast_types::Digest);
-    let bytes = match first::fits(manifest) {
-        true => postcard::to_allocvec(&First(manifest, &image.digest)),
-        false => postcard::to_allocvec(&AsText(manifest, &image.digest)),
+    let bytes = if first::fits(manifest) {
+        postcard::to_allocvec(&First(manifest, &image.digest))
+    } else {
+        postcard::to_allocvec(&AsText(manifest, &image.digest))
     };
     Sha256::digest(bytes.expect("a manifest has no type that postcard refuses")).into()
 }
@@ -142,21 +143,16 @@ fn apply(
     }
     events.extend(new_routes(state, (org, env), manifest, (ports, DeployKind::Apply), context)?);
     let confirmed = ports.confirmed_by(&events);
-    let scaled = match state.format >= 2 {
-        true => scaled(state, existing, manifest),
+    let scaled = if state.format >= 2 {
+        scaled(state, existing, manifest)
+    } else {
         // A server of before would not know the numbers that a deploy begins with.
-        false => {
-            let differs = |name| existing.and_then(|found| found.scale.get(name));
-            let changed =
-                manifest.processes.iter().filter(|(name, own)| differs(*name) != Some(&own.replicas));
-            let set = |(process, own): (&Name, &Process)| (process.clone(), own.replicas);
-            events.extend(changed.map(set).map(|(process, replicas)| Event::ScaleSet {
-                env,
-                process,
-                replicas,
-            }));
-            String::new()
-        }
+
+        let differs = |name| existing.and_then(|found| found.scale.get(name));
+        let changed = manifest.processes.iter().filter(|(name, own)| differs(*name) != Some(&own.replicas));
+        let set = |(process, own): (&Name, &Process)| (process.clone(), own.replicas);
+        events.extend(changed.map(set).map(|(process, replicas)| Event::ScaleSet { env, process, replicas }));
+        String::new()
     };
     let made =
         |deploy| Done { app: Some(app), env: Some(env), release: Some(release), deploy, ..Done::default() };
@@ -165,11 +161,10 @@ fn apply(
     let settled = existing.is_some_and(|found| found.rolling.is_some() || !found.is_unsettled());
     let target = existing.and_then(|found| state.deploys.get(&found.target()?));
     if settled && target.is_some_and(|target| target.release == release) {
-        let summary = match events.is_empty() {
-            true => format!("release {number} is already deployed{scaled}"),
-            false => format!(
-                "release {number} is already deployed; updated its routes and scale{confirmed}{scaled}"
-            ),
+        let summary = if events.is_empty() {
+            format!("release {number} is already deployed{scaled}")
+        } else {
+            format!("release {number} is already deployed; updated its routes and scale{confirmed}{scaled}")
         };
         return Ok(Decision {
             events,
@@ -248,12 +243,11 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     }
     let serves_so = env.scale.get(process).is_none_or(|has| *has == replicas);
     let is_so = serves_so && state.wanted(env).get(process) == Some(&replicas);
-    let decision = match is_so {
-        true => done(Vec::new(), format!("{process} is at {replicas} already")),
-        false => {
-            let set = Event::ScaleSet { env: id, process: process.clone(), replicas };
-            done(vec![set], format!("scaled {process} to {replicas}"))
-        }
+    let decision = if is_so {
+        done(Vec::new(), format!("{process} is at {replicas} already"))
+    } else {
+        let set = Event::ScaleSet { env: id, process: process.clone(), replicas };
+        done(vec![set], format!("scaled {process} to {replicas}"))
     };
     Ok(decision.with_env(env.app, id))
 }
@@ -283,10 +277,7 @@ fn rollback(
     let rolling = find(env.rolling);
     // A repeated rollback means the one under way, not a rollback of that.
     let turning = rolling.filter(|deploy| deploy.kind == DeployKind::Rollback).map(|deploy| deploy.release);
-    let previous = || match env.is_unsettled() {
-        true => turning.or(serving),
-        false => state.release_before(env),
-    };
+    let previous = || if env.is_unsettled() { turning.or(serving) } else { state.release_before(env) };
     let Some(release) = to.or_else(previous) else {
         let what = format!("environment {}", state.env_label(id));
         return Err(conflict(what, "at its first release", "roll back"));

@@ -56,9 +56,10 @@ fn target<'a>(
     }
     let id = state.deploys.get(&deploy).ok_or_else(|| missing(format!("deploy {deploy}")))?.release;
     let release = state.releases.get(&id).ok_or_else(|| missing(format!("release {id}")))?;
-    match release.manifest.processes.contains_key(process) {
-        true => Ok((id, release)),
-        false => Err(missing(format!("process {process}"))),
+    if release.manifest.processes.contains_key(process) {
+        Ok((id, release))
+    } else {
+        Err(missing(format!("process {process}")))
     }
 }
 

@@ -181,9 +181,10 @@ impl State {
     /// possible. This is part of the fold: changing it would renumber running instances.
     pub(crate) fn take_host_number(&mut self, id: NodeId) -> Option<u16> {
         let (first, count) = (self.nodes.get(&id)?.host_numbers, u64::from(HOST_NUMBERS));
-        let used: BTreeSet<u16> = match first < count {
-            true => BTreeSet::new(),
-            false => self.instances_on(id).filter_map(|(_, instance)| instance.host_number).collect(),
+        let used: BTreeSet<u16> = if first < count {
+            BTreeSet::new()
+        } else {
+            self.instances_on(id).filter_map(|(_, instance)| instance.host_number).collect()
         };
         let number = |turn: u64| (turn % count) as u16 + 1;
         let turn = (first..first + count).find(|turn| !used.contains(&number(*turn)))?;

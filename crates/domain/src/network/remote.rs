@@ -126,9 +126,10 @@ impl State {
         let Some(org) = self.org_of(env) else { return };
         for label in before.symmetric_difference(after) {
             let grant = ((org, label.app.clone(), label.env.clone()), env);
-            match after.contains(label) {
-                true => self.network.grants.insert(grant),
-                false => self.network.grants.remove(&grant),
+            if after.contains(label) {
+                self.network.grants.insert(grant)
+            } else {
+                self.network.grants.remove(&grant)
             };
             if let Some(client) = self.env_of(org, label) {
                 self.touch_relation(envelope, env, client);

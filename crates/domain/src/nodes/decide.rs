@@ -115,9 +115,10 @@ fn configure(
         None => format!("node {} has the labels {}", node.name, labels_text(&labels)),
     };
     let drain_parallel = drain_parallel.unwrap_or(node.drain_parallel);
-    let events = match (&labels, drain_parallel) == (&node.labels, node.drain_parallel) {
-        true => Vec::new(),
-        false => vec![configured(state, id, labels, drain_parallel)?],
+    let events = if (&labels, drain_parallel) == (&node.labels, node.drain_parallel) {
+        Vec::new()
+    } else {
+        vec![configured(state, id, labels, drain_parallel)?]
     };
     Ok(done(events, summary).with_node(id))
 }

@@ -118,9 +118,10 @@ fn under_way(state: &State, node: NodeId) -> u32 {
             let live = own.filter(|(_, it)| it.is_live() && is_reachable(it.node)).count();
             state.wanted(env).get(&instance.process).is_some_and(|wanted| live > *wanted as usize)
         };
-        let is_moving = match state.strategy(env) == Strategy::Recreate || state.is_unique(instance) {
-            true => instance.state == InstanceState::Draining,
-            false => instance.is_live() && has_replacement(),
+        let is_moving = if state.strategy(env) == Strategy::Recreate || state.is_unique(instance) {
+            instance.state == InstanceState::Draining
+        } else {
+            instance.is_live() && has_replacement()
         };
         if is_moving {
             moving.insert((instance.env, &instance.process));

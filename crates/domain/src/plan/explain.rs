@@ -206,9 +206,10 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
 
 /// What a deploy is waiting for, in words.
 pub(super) fn waiting(survey: &Survey<'_>) -> String {
-    let mut waits: Vec<String> = match survey.is_cut_over() {
-        true => unfinished(survey),
-        false => survey
+    let mut waits: Vec<String> = if survey.is_cut_over() {
+        unfinished(survey)
+    } else {
+        survey
             .groups
             .iter()
             .filter(|(_, group)| group.declared && !group.is_rolled(survey.now))
@@ -217,7 +218,7 @@ pub(super) fn waiting(survey: &Survey<'_>) -> String {
                 let why = troubles(survey, name, group).join("; ");
                 if why.is_empty() { count } else { format!("{count}: {why}") }
             })
-            .collect(),
+            .collect()
     };
     if let Some(host) = survey.uncertified() {
         waits.push(format!("a certificate for {host}, whose tls route serves until then (holdfast certs)"));
@@ -323,9 +324,10 @@ pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) 
     let unplaced = placed.unplaced?;
     let is_cramped =
         survey.strategy == Strategy::Rolling && !group.old.is_empty() && survey.unplaced_alone().is_none();
-    let hint = match is_cramped {
-        true => "; there would be if the old ones stopped first: strategy = \"recreate\" below [deploy]",
-        false => "",
+    let hint = if is_cramped {
+        "; there would be if the old ones stopped first: strategy = \"recreate\" below [deploy]"
+    } else {
+        ""
     };
     Some(format!("{unplaced}{hint}"))
 }

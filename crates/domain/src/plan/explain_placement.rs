@@ -96,9 +96,10 @@ pub(super) fn moving_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -
     let rules = &survey.process(name)?.placement;
     let replica = group.old.iter().find(|replica| survey.misplaced.contains(&replica.id))?;
     let node = survey.state.nodes.get(&replica.instance.node)?;
-    let why = match rules.allows(&node.labels) {
-        true => "has another instance (one_per_host)".to_owned(),
-        false => format!("lacks the required {}", labels_text(rules.missing_required(&node.labels))),
+    let why = if rules.allows(&node.labels) {
+        "has another instance (one_per_host)".to_owned()
+    } else {
+        format!("lacks the required {}", labels_text(rules.missing_required(&node.labels)))
     };
     Some(format!("{} has to leave {}, which {why}", short(replica.id), node.name))
 }

@@ -198,9 +198,10 @@ impl Sites {
             }
         }
         refusals.truncate(ALERT_NAMED);
-        match refusals.is_empty() {
-            true => Ok(()),
-            false => Err(VolumeRefusal::NoNode { wanted: missing, why: refusals.join(". ") }.into()),
+        if refusals.is_empty() {
+            Ok(())
+        } else {
+            Err(VolumeRefusal::NoNode { wanted: missing, why: refusals.join(". ") }.into())
         }
     }
 }

@@ -33,10 +33,7 @@ pub(crate) fn acceptable(state: &State, request: RequestId, context: &Context) -
         return Err(Rejection::RequestAhead { request, now: context.now });
     }
     // Only principals that fill the memory must wait for the horizon to move.
-    match state.requests.are_crowded_by(context.actor, 2 * VERDICTS) {
-        true => Err(Rejection::Crowded),
-        false => Ok(()),
-    }
+    if state.requests.are_crowded_by(context.actor, 2 * VERDICTS) { Err(Rejection::Crowded) } else { Ok(()) }
 }
 
 fn void(state: &State, request: RequestId, context: &Context) -> Result<Decision, Rejection> {

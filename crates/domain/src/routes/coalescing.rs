@@ -29,9 +29,10 @@ pub fn warning(state: &State, observed: &Observed, route: &Route) -> Option<Stri
     let covered = state.routes.values().filter(|other| other.env != route.env).filter_map(|other| {
         let host = other.matches.host().filter(|host| names.iter().any(|name| name.overlaps(host)))?;
         let env = state.envs.get(&other.env)?;
-        Some(match state.org_of(other.env) == state.org_of(route.env) {
-            true => format!("{host} of {}/{}", state.apps.get(&env.app)?.name, env.name),
-            false => "a host of another org".to_owned(),
+        Some(if state.org_of(other.env) == state.org_of(route.env) {
+            format!("{host} of {}/{}", state.apps.get(&env.app)?.name, env.name)
+        } else {
+            "a host of another org".to_owned()
         })
     });
     let covered = Vec::from_iter(covered.take(COVERED_HOSTS_SHOWN).collect::<BTreeSet<_>>()).join(", ");

@@ -57,9 +57,10 @@ impl Serialize for Sealed {
 
 impl<'de> Deserialize<'de> for Sealed {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        match from.is_human_readable() {
-            true => bytes::from_hex(&String::deserialize(from)?).map(Self::from),
-            false => bytes::deserialize(from).map(Self::from),
+        if from.is_human_readable() {
+            bytes::from_hex(&String::deserialize(from)?).map(Self::from)
+        } else {
+            bytes::deserialize(from).map(Self::from)
         }
     }
 }

@@ -150,10 +150,7 @@ fn is_owner(person: &Person) -> bool {
 }
 
 fn keeps_an_owner(state: &State, leaving: &Person, now: Timestamp) -> Result<(), Rejection> {
-    match is_owner(leaving) && owners(state, leaving.org, now) < 2 {
-        true => Err(Rejection::LastOwner),
-        false => Ok(()),
-    }
+    if is_owner(leaving) && owners(state, leaving.org, now) < 2 { Err(Rejection::LastOwner) } else { Ok(()) }
 }
 
 pub(crate) fn find_user(state: &State, id: PersonId) -> Result<&Person, Rejection> {

@@ -87,9 +87,10 @@ pub(super) fn check_url(what: &str, url: &str) -> Result<(), Rejection> {
 }
 
 fn check_size(size: ByteSize) -> Result<(), Rejection> {
-    match (limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
-        true => Ok(()),
-        false => Err(VolumeRefusal::Size { size }.into()),
+    if (limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
+        Ok(())
+    } else {
+        Err(VolumeRefusal::Size { size }.into())
     }
 }
 
@@ -250,9 +251,10 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
         return Err(conflict(format!("volume {name}"), "deleted", "be deleted again"));
     }
     if let Some(process) = attached_to(state, volume) {
-        let instead = match volume.is_current() {
-            true => format!("run holdfast volumes detach {name}, or wait until its instance has stopped"),
-            false => "wait until its instance has stopped".to_owned(),
+        let instead = if volume.is_current() {
+            format!("run holdfast volumes detach {name}, or wait until its instance has stopped")
+        } else {
+            "wait until its instance has stopped".to_owned()
         };
         return Err(busy(volume, format!("is attached to process {process}"), instead));
     }
@@ -262,11 +264,12 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     let proven = volume.last_proven();
     // Nothing has written to a restore that has not got its name.
     if proven.is_none() && !force && !volume.is_pending {
-        let instead = match volume.is_current() {
-            true => format!(
+        let instead = if volume.is_current() {
+            format!(
                 "run holdfast volumes backup {name} and holdfast volumes verify {name}, or lose its data with --force"
-            ),
-            false => "to lose its data, use --force".to_owned(),
+            )
+        } else {
+            "to lose its data, use --force".to_owned()
         };
         return Err(VolumeRefusal::Unproven { volume: name, instead }.into());
     }
@@ -315,10 +318,12 @@ fn remaining<'a>(
     instead: &'static str,
 ) -> Result<(), Rejection> {
     let kept = volumes.filter(|(_, volume)| volume.desired != DesiredVolume::Deleted);
-    let names = kept.map(|(id, volume)| match volume.is_current() {
-        true => volume.label.clone(),
-        false => format!("{} ({id})", volume.label),
-    });
+    let names =
+        kept.map(
+            |(id, volume)| {
+                if volume.is_current() { volume.label.clone() } else { format!("{} ({id})", volume.label) }
+            },
+        );
     match crate::plan::listed(names) {
         Some(volumes) => Err(VolumeRefusal::Remaining { what, volumes, instead }.into()),
         None => Ok(()),

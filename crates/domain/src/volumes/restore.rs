@@ -251,9 +251,10 @@ impl Restore {
                 let mut matching = all.filter(|backup| !prefix.is_empty() && backup.id.starts_with(prefix));
                 let what = format!("backup {prefix:.64} of volume {}", meant.1.short_name());
                 let backup = matching.next().ok_or_else(|| missing(&what))?;
-                match matching.all(|other| other.id == backup.id) {
-                    true => Ok(backup.into()),
-                    false => Err(Rejection::Invalid { what, why: "matches several; give more digits" }),
+                if matching.all(|other| other.id == backup.id) {
+                    Ok(backup.into())
+                } else {
+                    Err(Rejection::Invalid { what, why: "matches several; give more digits" })
                 }
             }
             Source::Repository { url, id, cluster } => {

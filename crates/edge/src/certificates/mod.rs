@@ -125,9 +125,10 @@ impl Certificates {
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<sign::CertifiedKey>> {
         let name = HostName::from_wire(hello.server_name()?).ok()?;
-        match hello.alpn().is_some_and(|offered| offered.eq([ACME_PROTOCOL])) {
-            true => challenge_certificate(&self.challenge(name.as_str())?).map(Arc::new),
-            false => self.find(name.as_str()).map(|found| found.key),
+        if hello.alpn().is_some_and(|offered| offered.eq([ACME_PROTOCOL])) {
+            challenge_certificate(&self.challenge(name.as_str())?).map(Arc::new)
+        } else {
+            self.find(name.as_str()).map(|found| found.key)
         }
     }
 }

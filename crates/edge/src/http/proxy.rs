@@ -321,15 +321,14 @@ async fn send(
 
 /// Either side of a gRPC call may be silent for long, also before the head of the response.
 fn for_http2(options: HttpOptions, request: &Request<Upload>) -> HttpOptions {
-    match request
+    if request
         .headers()
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
     {
-        true => {
-            HttpOptions { timeout: options.idle_timeout, client_timeout: options.idle_timeout, ..options }
-        }
-        false => options,
+        HttpOptions { timeout: options.idle_timeout, client_timeout: options.idle_timeout, ..options }
+    } else {
+        options
     }
 }
 

@@ -78,9 +78,10 @@ fn check_framing(head: &Parts, raw_head: &[u8]) -> Result<(), Ambiguous> {
     // hyper drops the length of such a request and closes the connection after it, which is the other way that the RFC
     // allows. So only the raw head shows it.
     let mut lines = raw_head.split(|byte| *byte == b'\n').take_while(|line| !line.trim_ascii().is_empty());
-    match lines.any(|line| line.get(..15).is_some_and(|name| name.eq_ignore_ascii_case(b"content-length:"))) {
-        true => Err("The request has both Transfer-Encoding and Content-Length."),
-        false => Ok(()),
+    if lines.any(|line| line.get(..15).is_some_and(|name| name.eq_ignore_ascii_case(b"content-length:"))) {
+        Err("The request has both Transfer-Encoding and Content-Length.")
+    } else {
+        Ok(())
     }
 }
 

@@ -184,9 +184,10 @@ fn confirm_port(yes: YesArgs, port: u16) -> Result<(), Failure> {
         return Err(not_confirmed(&what, &next));
     }
     let answer = ask(&format!("Type {port} to take that port when the other program ends: "))?;
-    match answer == port.to_string() {
-        true => Ok(()),
-        false => Err(not_confirmed(&format!("port {port} was not confirmed; nothing was sent"), &next)),
+    if answer == port.to_string() {
+        Ok(())
+    } else {
+        Err(not_confirmed(&format!("port {port} was not confirmed; nothing was sent"), &next))
     }
 }
 

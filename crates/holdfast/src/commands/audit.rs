@@ -79,9 +79,10 @@ pub async fn run(context: &Context, args: AuditArgs) -> Result<(), Failure> {
         ..AuditQuery::default()
     };
     let mut printer = Printer { form: context.form, journals: Vec::new(), headed: false };
-    match args.follow {
-        true => follow_rows(context, query, &mut printer).await,
-        false => pages(context, query, args.limit, &mut printer).await,
+    if args.follow {
+        follow_rows(context, query, &mut printer).await
+    } else {
+        pages(context, query, args.limit, &mut printer).await
     }
 }
 

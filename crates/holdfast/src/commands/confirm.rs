@@ -167,10 +167,8 @@ fn ignore_yes(args: &ConfirmArgs) {
 }
 
 fn confirmation_required(explained: &Explained, command: String) -> Failure {
-    let acknowledge = match explained.overrides.is_empty() {
-        true => "",
-        false => ", with an --acknowledge for each override above",
-    };
+    let acknowledge =
+        if explained.overrides.is_empty() { "" } else { ", with an --acknowledge for each override above" };
     let what = format!("confirmation required for {}{acknowledge}; nothing was done", explained.act);
     Failure::new(Code::ConfirmationRequired, what, command)
 }
@@ -284,10 +282,7 @@ fn summary(done: &ActDone) -> String {
     let event = done.event.map(|event| format!("event {event}"));
     let gap = done.gap_ms.map(|gap| format!("no writes for {gap} ms"));
     let details: Vec<String> = [epoch, event, gap].into_iter().flatten().collect();
-    match details.is_empty() {
-        true => done.done.clone(),
-        false => format!("{} ({})", done.done, details.join(", ")),
-    }
+    if details.is_empty() { done.done.clone() } else { format!("{} ({})", done.done, details.join(", ")) }
 }
 
 #[cfg(test)]

@@ -85,9 +85,10 @@ async fn as_declared(
     }
     if lines.is_empty() {
         let known: Vec<&str> = things.iter().map(|it| it.subject.as_str()).collect();
-        let there = match known.is_empty() {
-            true => "it has nothing yet".to_owned(),
-            false => format!("it has {}", known.join(", ")),
+        let there = if known.is_empty() {
+            "it has nothing yet".to_owned()
+        } else {
+            format!("it has {}", known.join(", "))
         };
         let problem = Problem::new(Code::NotFound, format!("nothing in {place} is called {what:?}; {there}"));
         return Err(problem.with_hint("holdfast explain").into());

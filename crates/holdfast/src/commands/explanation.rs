@@ -46,10 +46,8 @@ fn table(facts: &Value) -> String {
             let (tables, plain): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| is_table(value));
             let pairs: Vec<Vec<String>> =
                 plain.iter().map(|(name, value)| vec![(*name).clone(), fact(name, value)]).collect();
-            let mut text = match pairs.is_empty() {
-                true => String::new(),
-                false => output::columns(&["FACT", "IS"], &pairs),
-            };
+            let mut text =
+                if pairs.is_empty() { String::new() } else { output::columns(&["FACT", "IS"], &pairs) };
             for (name, value) in tables {
                 text.push_str(&format!("{name}:\n{}", table(value)));
             }

@@ -161,9 +161,10 @@ fn outcome_text(done: &Done<'_>) -> String {
         let image = result.image.as_ref().map_or(String::new(), |image| format!("  {}", image.digest));
         lines.push(format!("release {release}{image}"));
     }
-    let in_stages = match receipt.events.iter().any(|event| event.kind == "rollout.begun") {
-        true => ", which goes out in stages",
-        false => "",
+    let in_stages = if receipt.events.iter().any(|event| event.kind == "rollout.begun") {
+        ", which goes out in stages"
+    } else {
+        ""
     };
     lines.extend(result.config_release.map(|release| format!("config release {release}{in_stages}")));
     lines.extend(result.change.map(|change| format!("change {change}")));

@@ -45,9 +45,10 @@ pub async fn run(context: &Context, verb: Option<RegistriesVerb>) -> Result<(), 
     match verb.unwrap_or(RegistriesVerb::List) {
         RegistriesVerb::List => context.list(routes::REGISTRIES, &[&context.org]).await,
         RegistriesVerb::Login { registry, username, password_stdin } => {
-            let secret = match password_stdin || !std::io::stdin().is_terminal() {
-                true => piped()?,
-                false => password::ask_secret(&format!("password of {username}: "))?,
+            let secret = if password_stdin || !std::io::stdin().is_terminal() {
+                piped()?
+            } else {
+                password::ask_secret(&format!("password of {username}: "))?
             };
             log_in(context, registry, Credential { username, secret }).await
         }
@@ -84,12 +85,10 @@ async fn import(context: &Context, wanted: Vec<String>, file: DockerConfig) -> R
     };
     if wanted.is_empty() {
         let there = file.registries().map_err(unusable)?;
-        let (what, hint) = match there.is_empty() {
-            true => ("no logins".to_owned(), "holdfast registries login REGISTRY --username NAME".to_owned()),
-            false => (
-                format!("logins for {}", there.join(", ")),
-                format!("holdfast registries import {}", there[0]),
-            ),
+        let (what, hint) = if there.is_empty() {
+            ("no logins".to_owned(), "holdfast registries login REGISTRY --username NAME".to_owned())
+        } else {
+            (format!("logins for {}", there.join(", ")), format!("holdfast registries import {}", there[0]))
         };
         let what = format!("{} has {what}; name those that the org is to have", file.path().display());
         return Err(Failure::usage(what, hint));
@@ -112,11 +111,10 @@ pub fn with_import(mut failure: Failure, image: &str) -> Failure {
         return failure;
     };
     let known = DockerConfig::of_user().registries().is_ok_and(|there| there.contains(&name));
-    failure.problem.hint = Some(match known {
-        true => format!(
-            "holdfast registries import {name} (Docker's login on this machine), then the same command"
-        ),
-        false => format!("holdfast registries login {name} --username NAME, then the same command"),
+    failure.problem.hint = Some(if known {
+        format!("holdfast registries import {name} (Docker's login on this machine), then the same command")
+    } else {
+        format!("holdfast registries login {name} --username NAME, then the same command")
     });
     failure
 }

@@ -219,10 +219,10 @@ fn text_of(path: &Path) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     // A quoted quote takes four bytes. Longer input is refused.
     let bound = 5 * limits::SECRETS_BYTES as u64;
-    let read = match path == Path::new("-") {
-        true => std::io::stdin().lock().take(bound).read_to_end(&mut bytes),
-        false => crate::files::directory::open_named(path)
-            .and_then(|file| file.take(bound).read_to_end(&mut bytes)),
+    let read = if path == Path::new("-") {
+        std::io::stdin().lock().take(bound).read_to_end(&mut bytes)
+    } else {
+        crate::files::directory::open_named(path).and_then(|file| file.take(bound).read_to_end(&mut bytes))
     };
     if read.map_err(|error| failed(error.to_string()))? as u64 == bound {
         return Err(failed("it is too long; all secrets together have at most 1 MiB".to_owned()));

@@ -99,10 +99,10 @@ fn earlier(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
     let tells_nothing = is_expired || problem.exit_code() == 6;
     if let (true, true, Some(id)) = (context.names_request(), tells_nothing, problem.request_id) {
         problem.detail.push_str("; what became of an earlier sending of this request is not known here");
-        problem.hint = Some(match is_expired {
-            true => "holdfast status (was it done before? if not: the same command without --request-id)"
-                .to_owned(),
-            false => format!("holdfast requests show {id}"),
+        problem.hint = Some(if is_expired {
+            "holdfast status (was it done before? if not: the same command without --request-id)".to_owned()
+        } else {
+            format!("holdfast requests show {id}")
         });
         problem.outcome = if is_expired { Outcome::Unknown } else { problem.outcome };
     }

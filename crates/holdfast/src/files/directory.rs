@@ -105,9 +105,10 @@ impl Directory {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | FILE;
         let opened = fs::openat(&dir, name, flags, Mode::from_raw_mode(0o666));
         let mut file = File::from(opened.map_err(|error| behind_link(error, name))?);
-        match file.metadata()?.is_file() {
-            true => file.write_all(bytes),
-            false => Err(io::Error::other("it is not a regular file")),
+        if file.metadata()?.is_file() {
+            file.write_all(bytes)
+        } else {
+            Err(io::Error::other("it is not a regular file"))
         }
     }
 
@@ -144,9 +145,10 @@ impl Directory {
                 real.display()
             )));
         };
-        match inside.iter().any(|part| part == GIT) {
-            true => Err(refused(format!("it leads into {GIT}, where credentials are"))),
-            false => Ok(inside.to_owned()),
+        if inside.iter().any(|part| part == GIT) {
+            Err(refused(format!("it leads into {GIT}, where credentials are")))
+        } else {
+            Ok(inside.to_owned())
         }
     }
 

@@ -16,12 +16,11 @@ use std::{
 pub fn read_to_limit(from: impl Read, max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.take(max + 1).read_to_end(&mut bytes)?;
-    match bytes.len() as u64 > max {
-        true => {
-            let why = format!("larger than {}B", holdfast_types::ByteSize::from_bytes(max));
-            Err(io::Error::new(io::ErrorKind::FileTooLarge, why))
-        }
-        false => Ok(bytes),
+    if bytes.len() as u64 > max {
+        let why = format!("larger than {}B", holdfast_types::ByteSize::from_bytes(max));
+        Err(io::Error::new(io::ErrorKind::FileTooLarge, why))
+    } else {
+        Ok(bytes)
     }
 }
 
@@ -30,9 +29,10 @@ pub fn read_to_limit(from: impl Read, max: u64) -> io::Result<Vec<u8>> {
 /// # Errors
 /// As for [`read_to_limit`] and [`directory::open_named`].
 pub fn read(path: &Path, max: u64) -> io::Result<Vec<u8>> {
-    match path.as_os_str() == "-" {
-        true => read_to_limit(io::stdin().lock(), max),
-        false => read_to_limit(directory::open_named(path)?, max),
+    if path.as_os_str() == "-" {
+        read_to_limit(io::stdin().lock(), max)
+    } else {
+        read_to_limit(directory::open_named(path)?, max)
     }
 }
 

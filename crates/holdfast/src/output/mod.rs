@@ -130,10 +130,7 @@ impl Drop for Log {
 
 /// Writes text: unchanged to a program, line by line to a terminal.
 pub fn value(text: &str) {
-    match std::io::stdout().is_terminal() {
-        true => text.lines().for_each(line),
-        false => raw(text.as_bytes()),
-    }
+    if std::io::stdout().is_terminal() { text.lines().for_each(line) } else { raw(text.as_bytes()) }
 }
 
 /// Writes a line of data for a process that continues if standard output is closed.
@@ -142,9 +139,10 @@ pub fn try_line(text: &str) -> std::io::Result<()> {
 }
 
 fn try_raw(bytes: &[u8]) -> std::io::Result<()> {
-    match std::io::stdout().is_terminal() {
-        true => write_stdout(&Sanitizer::text(Colours::Escape, bytes)),
-        false => write_stdout(bytes),
+    if std::io::stdout().is_terminal() {
+        write_stdout(&Sanitizer::text(Colours::Escape, bytes))
+    } else {
+        write_stdout(bytes)
     }
 }
 
@@ -182,9 +180,10 @@ pub struct LogWriter;
 impl Write for LogWriter {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         let mut err = std::io::stderr();
-        match err.is_terminal() {
-            true => err.write_all(&Sanitizer::text(Colours::Keep, bytes)),
-            false => err.write_all(bytes),
+        if err.is_terminal() {
+            err.write_all(&Sanitizer::text(Colours::Keep, bytes))
+        } else {
+            err.write_all(bytes)
         }?;
         Ok(bytes.len())
     }
@@ -196,10 +195,7 @@ impl Write for LogWriter {
 
 /// Prints a table, or a note if there are no rows.
 pub fn table(headings: &[&str], rows: &[Vec<String>], if_empty: &str) {
-    match rows.is_empty() {
-        true => note(if_empty),
-        false => raw(columns(headings, rows).as_bytes()),
-    }
+    if rows.is_empty() { note(if_empty) } else { raw(columns(headings, rows).as_bytes()) }
 }
 
 /// Prints a list: for programs as JSON, for people as a table with these headings and cells, or a note if it is empty.
@@ -264,9 +260,10 @@ pub fn time(at: Timestamp) -> String {
 
 /// A duration for people: `4.2s`, `3m 5s`.
 pub fn span(span: DurationMs) -> String {
-    match span.as_ms() < 60_000 {
-        true => format!("{:.1}s", span.as_ms() as f64 / 1000.0),
-        false => humantime::format_duration(Duration::from_secs(span.as_ms() / 1000)).to_string(),
+    if span.as_ms() < 60_000 {
+        format!("{:.1}s", span.as_ms() as f64 / 1000.0)
+    } else {
+        humantime::format_duration(Duration::from_secs(span.as_ms() / 1000)).to_string()
     }
 }
 

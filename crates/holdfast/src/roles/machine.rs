@@ -180,12 +180,11 @@ fn forwarded(given: &ArgMatches, role: &str) -> Vec<OsString> {
             continue;
         }
         let flag = OsString::from(format!("--{long}"));
-        match arg.get_action().takes_values() {
-            true => {
-                let values = given.get_raw(id).into_iter().flatten();
-                options.extend(values.flat_map(|value| [flag.clone(), value.to_owned()]));
-            }
-            false => options.push(flag),
+        if arg.get_action().takes_values() {
+            let values = given.get_raw(id).into_iter().flatten();
+            options.extend(values.flat_map(|value| [flag.clone(), value.to_owned()]));
+        } else {
+            options.push(flag)
         }
     }
     options

@@ -103,10 +103,7 @@ pub fn stop_with_parent(command: &mut Command) {
     unsafe {
         command.pre_exec(move || {
             set_parent_process_death_signal(Some(Signal::TERM))?;
-            match getppid() == Some(parent) {
-                true => Ok(()),
-                false => Err(std::io::ErrorKind::Interrupted.into()),
-            }
+            if getppid() == Some(parent) { Ok(()) } else { Err(std::io::ErrorKind::Interrupted.into()) }
         });
     }
 }

@@ -205,15 +205,14 @@ impl Up {
         let Some(secret) = receipt.map_err(Failure::of_read)?.result.secret else {
             return Err(Failure::cannot_start("the server gave no join token", Some("holdfast up")));
         };
-        let new = match self.args.without_agent {
-            true => {
-                NewNode { instance_range: None, roles: vec![NodeRole::Edge], capacity: Capacity::default() }
-            }
-            false => NewNode {
+        let new = if self.args.without_agent {
+            NewNode { instance_range: None, roles: vec![NodeRole::Edge], capacity: Capacity::default() }
+        } else {
+            NewNode {
                 instance_range: self.args.instances.instance_range,
                 roles: vec![NodeRole::Agent, NodeRole::Edge],
                 capacity: holdfast_agent::capacity(),
-            },
+            }
         };
         Identity::enrol(&self.url(), &secret, self.args.name.clone(), new, &self.machine.identity())
             .await

@@ -89,9 +89,10 @@ fn try_out(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
     let took =
         gone.zip(released).map(|(gone, released)| Duration::from_millis(gone.saturating_sub(released)));
     println!("{app}: stopped {took:?} after its release, {:?} after the command", stopped.elapsed());
-    match took.is_some_and(|took| took <= STOPS) {
-        true => Ok(()),
-        false => Err(Failure(format!("it takes {took:?} to stop"))),
+    if took.is_some_and(|took| took <= STOPS) {
+        Ok(())
+    } else {
+        Err(Failure(format!("it takes {took:?} to stop")))
     }
 }
 
@@ -100,9 +101,10 @@ fn try_out(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
 fn roomy() -> std::io::Result<tempfile::TempDir> {
     const ROOM: u64 = 4 << 30;
     let memory = "/dev/shm";
-    match rustix::fs::statvfs(memory).is_ok_and(|found| found.f_bavail * found.f_frsize > ROOM) {
-        true => tempfile::tempdir_in(memory),
-        false => tempfile::tempdir(),
+    if rustix::fs::statvfs(memory).is_ok_and(|found| found.f_bavail * found.f_frsize > ROOM) {
+        tempfile::tempdir_in(memory)
+    } else {
+        tempfile::tempdir()
     }
 }
 

@@ -68,10 +68,7 @@ async fn copies(agent: NodeClient) {
 }
 
 fn expect(from: &mut dyn std::io::Read, text: &str) -> std::io::Result<()> {
-    match std::io::read_to_string(from)? == text {
-        true => Ok(()),
-        false => Err(std::io::Error::other("other content")),
-    }
+    if std::io::read_to_string(from)? == text { Ok(()) } else { Err(std::io::Error::other("other content")) }
 }
 
 #[test]

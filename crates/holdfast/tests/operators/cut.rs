@@ -474,12 +474,11 @@ async fn all_of(scene: &Scene, image: &str, count: usize) -> Vec<Told> {
             };
             let _place = semaphore.acquire_owned().await.expect("never closed");
             let token = prepared(&direct, trial, &image).await;
-            match trial.on_the_program {
-                true => {
-                    command.args(line(trial, &image, &token));
-                    with_the_program(to, command, trial).await
-                }
-                false => in_process(to, secret, image, token, trial).await,
+            if trial.on_the_program {
+                command.args(line(trial, &image, &token));
+                with_the_program(to, command, trial).await
+            } else {
+                in_process(to, secret, image, token, trial).await
             }
         })
     });

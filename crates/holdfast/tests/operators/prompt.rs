@@ -163,16 +163,13 @@ fn fm_o3_whoever_is_interrupted_while_waiting_is_told_how_to_find_out() {
         let told = said(&child.wait_with_output().expect("it ends"));
         scene.goes_on(0);
         assert_eq!((told.code, told.stdout.as_str()), (7, ""), "{told:?}");
-        let id = match json {
-            true => {
-                let problem: serde_json::Value = serde_json::from_str(&told.stderr).expect("one object");
-                assert_eq!(problem["outcome"], "unknown", "{problem}");
-                problem["request_id"].as_str().expect("an id").to_owned()
-            }
-            false => {
-                let first = told.stderr.lines().next().unwrap_or_default();
-                first.strip_prefix("request ").expect("it was told before").to_owned()
-            }
+        let id = if json {
+            let problem: serde_json::Value = serde_json::from_str(&told.stderr).expect("one object");
+            assert_eq!(problem["outcome"], "unknown", "{problem}");
+            problem["request_id"].as_str().expect("an id").to_owned()
+        } else {
+            let first = told.stderr.lines().next().unwrap_or_default();
+            first.strip_prefix("request ").expect("it was told before").to_owned()
         };
         assert!(told.stderr.contains(&format!("holdfast requests show {id}")), "{told:?}");
         let id: RequestId = id.parse().expect("an id");

@@ -53,9 +53,10 @@ fn objects(scene: &Scene) -> BTreeMap<String, Vec<u8>> {
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).expect("lists") {
             let path = entry.expect("an entry").path();
-            match path.is_dir() {
-                true => dirs.push(path),
-                false => drop(all.insert(path.display().to_string(), fs::read(path).expect("reads"))),
+            if path.is_dir() {
+                dirs.push(path)
+            } else {
+                drop(all.insert(path.display().to_string(), fs::read(path).expect("reads")))
             }
         }
     }

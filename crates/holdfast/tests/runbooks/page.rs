@@ -175,15 +175,11 @@ pub fn filled(text: &str, words: Words<'_>) -> String {
 
 /// Runs a command in a shell, on a terminal if something is to be typed.
 fn typed_in(machine: &dyn Machine, script: &str, typed: &[String]) -> Cli {
-    let mut command = match typed.is_empty() {
-        true => machine.program("bash"),
-        false => machine.program("script"),
-    };
-    match typed.is_empty() {
-        true => command.args(["-c", script]).stdin(Stdio::null()),
-        false => {
-            command.args(["--quiet", "--return", "--command", script, "/dev/null"]).stdin(Stdio::piped())
-        }
+    let mut command = if typed.is_empty() { machine.program("bash") } else { machine.program("script") };
+    if typed.is_empty() {
+        command.args(["-c", script]).stdin(Stdio::null())
+    } else {
+        command.args(["--quiet", "--return", "--command", script, "/dev/null"]).stdin(Stdio::piped())
     };
     let own = Path::new(env!("CARGO_BIN_EXE_holdfast")).parent().expect("a folder");
     let path = std::env::var("PATH").unwrap_or_default();

@@ -192,9 +192,10 @@ fn nobody_is_asked_where_nothing_is_lost() {
     let mut free = explained(json!([]));
     free["token"] = "".into();
     let shown = free.clone();
-    let fake = Fake::start(move |heard| match heard.line.ends_with("?explain") {
-        true => Reaction::Answer(200, shown.clone()),
-        false => {
+    let fake = Fake::start(move |heard| {
+        if heard.line.ends_with("?explain") {
+            Reaction::Answer(200, shown.clone())
+        } else {
             Reaction::Answer(200, json!({ "outcome": "executed", "done": "deleted app shop", "event": 12 }))
         }
     });

@@ -427,9 +427,12 @@ fn apply_waits_for_the_deploy_and_prints_a_receipt() {
 
 #[test]
 fn with_json_an_apply_that_fails_leaves_its_problem_alone_on_standard_error() {
-    let refusing = Fake::start(|request| match request.line.contains("plan=true") {
-        true => Reaction::Answer(200, plan(json!([{ "path": "app", "before": null, "after": "shop" }]))),
-        false => Reaction::Answer(409, problem("conflict", 409, "not_executed")),
+    let refusing = Fake::start(|request| {
+        if request.line.contains("plan=true") {
+            Reaction::Answer(200, plan(json!([{ "path": "app", "before": null, "after": "shop" }])))
+        } else {
+            Reaction::Answer(409, problem("conflict", 409, "not_executed"))
+        }
     });
     for (fake, code) in [(refusing, "conflict"), (deploying("failed"), "deploy_failed")] {
         let said = apply(&fake, &["--yes", "--json"]);
@@ -623,9 +626,12 @@ fn nothing_to_change_and_a_bad_manifest_send_nothing() {
 
 #[test]
 fn a_request_that_was_not_seen_can_be_voided() {
-    let fake = Fake::start(|request| match request.line.starts_with("POST") {
-        true => Reaction::Answer(200, state("voided", true, Some(50), Some("by its owner"), None)),
-        false => Reaction::Answer(200, state("not_seen", false, None, None, None)),
+    let fake = Fake::start(|request| {
+        if request.line.starts_with("POST") {
+            Reaction::Answer(200, state("voided", true, Some(50), Some("by its owner"), None))
+        } else {
+            Reaction::Answer(200, state("not_seen", false, None, None, None))
+        }
     });
     let said = holdfast(&fake.url, &["requests", "show", ID]);
     assert_eq!(said.code, 7, "{}", said.err);
@@ -661,9 +667,10 @@ fn rolling_already(state: &'static str) -> Fake {
             plan["rolling"] = json!(DEPLOY);
             return Reaction::Answer(200, plan);
         }
-        match request.line.starts_with("POST") {
-            true => Reaction::Answer(200, applied()),
-            false => Reaction::Answer(200, deploy_row(state)),
+        if request.line.starts_with("POST") {
+            Reaction::Answer(200, applied())
+        } else {
+            Reaction::Answer(200, deploy_row(state))
         }
     })
 }

@@ -212,9 +212,12 @@ impl ClusterLog {
     /// Whether every member reads events of this format.
     pub(super) fn members_read(&self, format: u32) -> bool {
         let monitor = lock(&self.0.monitor);
-        let reads = |node: &NodeId| match *node == self.node() {
-            true => format <= limits::EVENT_FORMAT,
-            false => monitor.formats.get(node).is_some_and(|reads| format <= *reads),
+        let reads = |node: &NodeId| {
+            if *node == self.node() {
+                format <= limits::EVENT_FORMAT
+            } else {
+                monitor.formats.get(node).is_some_and(|reads| format <= *reads)
+            }
         };
         !monitor.members.is_empty() && monitor.members.iter().all(reads)
     }
@@ -242,14 +245,8 @@ impl ClusterLog {
         let leads = self.0.raft.metrics().borrow_watched().state == ServerState::Leader;
         // This waits until earlier commits are stored here. A slow disk needs time; a hanging one
         // would block forever.
-        let timeout = match self.0.log.hangs() {
-            true => self.0.rpc_timeout / 2,
-            false => LEADER_SAYS,
-        };
-        match leads {
-            true => tokio::time::timeout(timeout, self.linearizable()).await.ok()?.ok(),
-            false => None,
-        }
+        let timeout = if self.0.log.hangs() { self.0.rpc_timeout / 2 } else { LEADER_SAYS };
+        if leads { tokio::time::timeout(timeout, self.linearizable()).await.ok()?.ok() } else { None }
     }
 
     /// Sends a health check to another member. A leader gets more time to answer.

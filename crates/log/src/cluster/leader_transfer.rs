@@ -292,10 +292,8 @@ impl ClusterLog {
     /// Transfers leadership to the best fit voter because of `why`. Returns false if no voter took
     /// over; then this node remains the leader.
     pub(super) async fn yield_lead(&self, why: Unfit) -> bool {
-        let in_flight = match why.has(Unfit::SPACE) || why.has(Unfit::DISK) {
-            true => InFlight::Abandon,
-            false => InFlight::Finish,
-        };
+        let in_flight =
+            if why.has(Unfit::SPACE) || why.has(Unfit::DISK) { InFlight::Abandon } else { InFlight::Finish };
         let words = format!("given away by its leader: {why}");
         for to in self.successors(why) {
             let timeout = 4 * self.0.rpc_timeout;

@@ -369,9 +369,10 @@ impl ClusterLog {
 
     /// Whether votes and entries can be stored now.
     fn can_store(&self) -> Result<(), TransportError> {
-        match self.0.log.hangs() {
-            true => Err(TransportError::Refused("the disk of this node does not answer".into())),
-            false => Ok(()),
+        if self.0.log.hangs() {
+            Err(TransportError::Refused("the disk of this node does not answer".into()))
+        } else {
+            Ok(())
         }
     }
 

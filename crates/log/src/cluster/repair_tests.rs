@@ -249,9 +249,10 @@ impl Life {
         let path = files[random.below(files.len() as u64) as usize].clone();
         let bytes = self.disk.read(&path).expect("reads");
         let used = bytes.iter().rposition(|byte| *byte != 0).expect("has content") + 1;
-        let at = match random.percent(40) {
-            true => used - 1 - random.below(used.min(200) as u64) as usize,
-            false => random.below(used as u64) as usize,
+        let at = if random.percent(40) {
+            used - 1 - random.below(used.min(200) as u64) as usize
+        } else {
+            random.below(used as u64) as usize
         };
         self.disk.damage(&path, |bytes| bytes[at] ^= 1 << random.below(8));
         if path.to_string_lossy().ends_with(".zst") {
@@ -288,13 +289,12 @@ impl Life {
 impl Life {
     /// It keeps its vote, and peers do not mistake it for an older copy.
     fn is_bound(&self, log: &MemberLog, is_leaders: bool, what: &str) {
-        match is_leaders && self.vote.term < Term::new(LEADS) {
-            true => {
-                let vote = log.vote();
-                assert_eq!(vote.term, Term::new(LEADS), "{what}: it follows that leader");
-                assert!([Some(id(2)), Some(id(3))].contains(&vote.voted_for), "{what}: {vote:?}");
-            }
-            false => assert_eq!(log.vote(), self.vote, "{what}: the vote is as it was"),
+        if is_leaders && self.vote.term < Term::new(LEADS) {
+            let vote = log.vote();
+            assert_eq!(vote.term, Term::new(LEADS), "{what}: it follows that leader");
+            assert!([Some(id(2)), Some(id(3))].contains(&vote.voted_for), "{what}: {vote:?}");
+        } else {
+            assert_eq!(log.vote(), self.vote, "{what}: the vote is as it was")
         }
         let (incarnations, old) = (log.incarnations(), self.others[1].incarnations());
         let acknowledged = DurableState { vote: Term::new(LOST), entry: Index::new(self.had.len() as u64) };

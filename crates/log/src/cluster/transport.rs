@@ -362,10 +362,7 @@ impl Way {
     ) -> Result<T, RPCError<TypeConfig>> {
         let log = &self.network.log;
         let message = kind.write(log, content_);
-        let timeout = match carries {
-            true => arrival(option.hard_ttl(), message.len()),
-            false => option.hard_ttl(),
-        };
+        let timeout = if carries { arrival(option.hard_ttl(), message.len()) } else { option.hard_ttl() };
         let call = self.network.transport.call(self.to, &self.member, message, timeout);
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(bytes)) => {

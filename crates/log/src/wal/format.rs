@@ -344,9 +344,10 @@ impl Vote {
     /// Makes the vote durable, and preallocates its file.
     pub(super) fn settle(disk: &dyn Disk, dir: &Path) -> Result<Self, VoteError> {
         let (vote, has_place) = Self::load_any(disk, dir)?;
-        match has_place {
-            true => Self::file(dir).settle(disk)?,
-            false => vote.save(disk, dir)?,
+        if has_place {
+            Self::file(dir).settle(disk)?
+        } else {
+            vote.save(disk, dir)?
         }
         Ok(vote)
     }

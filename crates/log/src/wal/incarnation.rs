@@ -247,10 +247,7 @@ impl Incarnations {
     pub(super) fn note(&self) -> Result<(), DiskError> {
         let mut file = self.file();
         let others = self.others().clone();
-        match others.is_empty() {
-            true => Ok(()),
-            false => file.store(&*self.disk, &encode(&self.own, &others)),
-        }
+        if others.is_empty() { Ok(()) } else { file.store(&*self.disk, &encode(&self.own, &others)) }
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, Other>> {

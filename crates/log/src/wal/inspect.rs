@@ -167,10 +167,7 @@ pub(super) struct LogFile {
 
 impl LogFile {
     pub fn path(&self, dir: &Path) -> PathBuf {
-        match self.archived {
-            true => archive_path(dir, self.first),
-            false => segment_path(dir, self.first),
-        }
+        if self.archived { archive_path(dir, self.first) } else { segment_path(dir, self.first) }
     }
 }
 

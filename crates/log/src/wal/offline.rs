@@ -201,9 +201,10 @@ impl Wal {
         let node = format.node;
         let vote = Vote::load(disk, dir)?;
         // A new term; the next leader is elected in a later one.
-        let term = match self.tail().index > *last {
-            true => self.tail().term,
-            false => Term::new(self.tail().term.max(vote.term).get() + 1),
+        let term = if self.tail().index > *last {
+            self.tail().term
+        } else {
+            Term::new(self.tail().term.max(vote.term).get() + 1)
         };
         let entry = |kind, payload: Bytes| RawEntry { kind, term, leader: node, payload };
         let missing =

@@ -282,9 +282,10 @@ impl Repair {
 
     /// Whether a file begins with this entry.
     fn begins_with(&self, index: Index, waiting: usize) -> bool {
-        match self.stretch.is_end {
-            true => self.open.as_ref().is_some_and(|(_, used)| used + waiting as u64 > self.segment_bytes),
-            false => self.stretch.begins.iter().any(|part| part.first == index),
+        if self.stretch.is_end {
+            self.open.as_ref().is_some_and(|(_, used)| used + waiting as u64 > self.segment_bytes)
+        } else {
+            self.stretch.begins.iter().any(|part| part.first == index)
         }
     }
 
@@ -460,9 +461,10 @@ fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
     let replacing = replacing.ok_or(OpenError::FormatDamaged { path: path.clone() })?;
     let part = |(first, archived): &(u64, bool)| LogFile { first: Index::new(*first), archived: *archived };
     for part in replacing.new.iter().map(part) {
-        let from = match part.archived {
-            true => packed_path(dir, part.first),
-            false => segment_path(&dir.join(PLACE), part.first),
+        let from = if part.archived {
+            packed_path(dir, part.first)
+        } else {
+            segment_path(&dir.join(PLACE), part.first)
         };
         holdfast_rt::replace_file(disk, &part.path(dir), &disk.read(&from)?)?;
         Failpoint::RepairReplaced.reached();

@@ -567,10 +567,8 @@ impl Wal {
 /// Checks an entry from another member before it is written.
 pub fn check(entry: &RawEntry) -> Result<(), String> {
     // An entry without events would be written, and the log would not open again.
-    let some = |events: Vec<Bytes>| match events.is_empty() {
-        true => Err("it has no event".to_owned()),
-        false => Ok(()),
-    };
+    let some =
+        |events: Vec<Bytes>| if events.is_empty() { Err("it has no event".to_owned()) } else { Ok(()) };
     match entry.kind {
         Kind::Batch => some(entry::events_in(&entry.payload, 0)?),
         Kind::Proposal => {

@@ -273,9 +273,10 @@ impl Writer {
 
     fn note_space(&self, short: bool) {
         if self.short.swap(short, Ordering::Relaxed) != short {
-            match short {
-                true => tracing::error!("the disk of the log has no space in reserve; no new writes"),
-                false => tracing::info!("the disk of the log has space again"),
+            if short {
+                tracing::error!("the disk of the log has no space in reserve; no new writes")
+            } else {
+                tracing::info!("the disk of the log has space again")
             }
         }
     }

@@ -35,9 +35,10 @@ impl Allowance {
 impl S3Access for Allowance {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let cost = i64::from(request.uri().path().contains("/data/"));
-        match self.0.fetch_sub(cost, Ordering::SeqCst) >= cost && request.credentials().is_some() {
-            true => Ok(()),
-            false => Err(s3s::s3_error!(AccessDenied)),
+        if self.0.fetch_sub(cost, Ordering::SeqCst) >= cost && request.credentials().is_some() {
+            Ok(())
+        } else {
+            Err(s3s::s3_error!(AccessDenied))
         }
     }
 }

@@ -69,9 +69,10 @@ pub(crate) fn source(address: std::net::IpAddr) -> String {
         std::net::IpAddr::V4(address) => address.to_string(),
         std::net::IpAddr::V6(address) => {
             let network = u128::from(address) & !u128::from(u64::MAX);
-            match address.is_loopback() {
-                true => address.to_string(),
-                false => format!("{}/64", std::net::Ipv6Addr::from(network)),
+            if address.is_loopback() {
+                address.to_string()
+            } else {
+                format!("{}/64", std::net::Ipv6Addr::from(network))
             }
         }
     }

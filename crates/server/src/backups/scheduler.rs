@@ -24,12 +24,11 @@ struct Retry {
 
 impl Retry {
     fn after(&mut self, done: bool, now: Timestamp) {
-        *self = match done {
-            true => Self::default(),
-            false => {
-                let tries = self.tries.saturating_add(1);
-                Self { tries, until: now.plus(backoff(tries, BACKUP_AGAIN_MAX)) }
-            }
+        *self = if done {
+            Self::default()
+        } else {
+            let tries = self.tries.saturating_add(1);
+            Self { tries, until: now.plus(backoff(tries, BACKUP_AGAIN_MAX)) }
         };
     }
 }
@@ -101,10 +100,11 @@ impl Worker {
         match done {
             Ok(Some(note)) => {
                 self.backups.0.now.lock().failing.remove(&step);
-                match self.note(note).await {
-                    true => Ok(()),
+                if self.note(note).await {
+                    Ok(())
+                } else {
                     // Without the note in the log it would be repeated at once.
-                    false => Err(StepError::new("it was done, but not recorded in the log")),
+                    Err(StepError::new("it was done, but not recorded in the log"))
                 }
             }
             Ok(None) => {

@@ -39,12 +39,13 @@ impl Cluster {
     pub fn hanging_leader(&self) -> Option<Leader> {
         let (status, log) = (self.0.log.status(), &self.0.log);
         let node = status.leader?;
-        let hangs = match node == status.own {
-            true => log.unfit().has(Unfit::DISK),
-            false => log.peer_health().get(&node).is_some_and(|checked| {
+        let hangs = if node == status.own {
+            log.unfit().has(Unfit::DISK)
+        } else {
+            log.peer_health().get(&node).is_some_and(|checked| {
                 checked.asked.elapsed() < Duration::from(PEER_CURRENT)
                     && checked.health.unfit.has(Unfit::DISK)
-            }),
+            })
         };
         hangs.then(|| Leader { node, member: status.members.get(&node).cloned().unwrap_or_default() })
     }

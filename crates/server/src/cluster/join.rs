@@ -161,9 +161,10 @@ pub async fn join(
         let joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
         let same = Identity::load(data_dir, &cluster, node)?
             .is_some_and(|identity| identity.fingerprint().is_ok_and(|print| print == invitation.authority));
-        return match joined && same {
-            true => Ok(Joined { cluster, node, before: true }),
-            false => Err(JoinError::Taken { dir: data_dir.to_owned(), node, cluster }),
+        return if joined && same {
+            Ok(Joined { cluster, node, before: true })
+        } else {
+            Err(JoinError::Taken { dir: data_dir.to_owned(), node, cluster })
         };
     }
     let mut settings = Settings { joined: true, ..settings };

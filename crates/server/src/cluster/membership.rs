@@ -253,11 +253,10 @@ async fn announce_address(cluster: &Cluster) {
     let (status, leader) = (cluster.log().status(), cluster.leader());
     let mut messages = Vec::new();
     for (node, member) in cluster.new_addresses() {
-        let (to, ask): (Vec<NodeId>, RpcRequest) = match node == own {
-            true => (status.members.keys().copied().collect(), RpcRequest::Moved { node, member }),
-            false => {
-                (leader.iter().map(|leader| leader.node).collect(), RpcRequest::HasMoved { node, member })
-            }
+        let (to, ask): (Vec<NodeId>, RpcRequest) = if node == own {
+            (status.members.keys().copied().collect(), RpcRequest::Moved { node, member })
+        } else {
+            (leader.iter().map(|leader| leader.node).collect(), RpcRequest::HasMoved { node, member })
         };
         let to = to.into_iter().filter(|to| *to != own && *to != node);
         messages.extend(to.map(|to| (to, ask.clone())));

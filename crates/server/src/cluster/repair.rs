@@ -136,9 +136,10 @@ impl RequestHandler for RepairService {
         let status = self.progress.borrow().clone().unwrap_or_default();
         let is_report =
             RpcRequest::is(&message) && matches!(RpcRequest::read(&message), Ok(RpcRequest::Report));
-        let answer = match is_report {
-            true => Ok(RpcResponse::Report(Box::new(MemberReport::of_damaged(&status))).write()),
-            false => Err(TransportError::Refused(format!("its log is being repaired: {status}"))),
+        let answer = if is_report {
+            Ok(RpcResponse::Report(Box::new(MemberReport::of_damaged(&status))).write())
+        } else {
+            Err(TransportError::Refused(format!("its log is being repaired: {status}")))
         };
         std::future::ready(answer).boxed()
     }

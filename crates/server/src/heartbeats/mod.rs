@@ -283,9 +283,10 @@ impl Heartbeats {
             let is_noted = known.foreign.contains_key(&(node, lease.role));
             let is_apart = known.foreign_plan(node, log_ref).is_some();
             // A plan of another log, or of before the takeover, acknowledges nothing.
-            let generation = match is_apart || lease.generation < log_ref.state.adopted_since() {
-                true => Generation::ZERO,
-                false => lease.generation,
+            let generation = if is_apart || lease.generation < log_ref.state.adopted_since() {
+                Generation::ZERO
+            } else {
+                lease.generation
             };
             let fresh = RoleStatus {
                 last: now,

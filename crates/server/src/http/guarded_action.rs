@@ -113,9 +113,10 @@ async fn decide(
     let is_free = confirm == Confirm::Never || confirm == Confirm::IfAsked && !wants_explanation;
     // A client with a token was told that something would be lost, so the token is checked against what is there now.
     if is_free && !request.parts.headers.contains_key(routes::CONFIRM) {
-        return match wants_explanation {
-            true => Ok(Json(without_token(name, explained?)).into_response()),
-            false => Ok(submit(http, &submission, command(None)).await.answer?.into_response()),
+        return if wants_explanation {
+            Ok(Json(without_token(name, explained?)).into_response())
+        } else {
+            Ok(submit(http, &submission, command(None)).await.answer?.into_response())
         };
     }
     let core = http.clone();

@@ -86,9 +86,10 @@ pub(crate) fn problem(error: &ResolveError) -> Problem {
 
 /// Whether a registry may have an internal address: operators allow it by deploying from it.
 pub(crate) fn standing(http: &Http, caller: &Caller, registry: &str) -> Standing {
-    match caller.may(Permission::Operate) || http.core.state().registries.contains(registry) {
-        true => Standing::Named,
-        false => Standing::Unknown,
+    if caller.may(Permission::Operate) || http.core.state().registries.contains(registry) {
+        Standing::Named
+    } else {
+        Standing::Unknown
     }
 }
 

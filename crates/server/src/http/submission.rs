@@ -320,9 +320,10 @@ fn known(code: &str) -> Code {
 /// The problem of a command that was certainly not executed.
 fn unavailable(storage_full: bool, why: String) -> Problem {
     let code = if storage_full { Code::StorageFull } else { Code::Unavailable };
-    let hint = match storage_full {
-        true => "free space where the server keeps its data; writes work again by themselves",
-        false => AGAIN,
+    let hint = if storage_full {
+        "free space where the server keeps its data; writes work again by themselves"
+    } else {
+        AGAIN
     };
     Problem::new(code, why).with_hint(hint)
 }

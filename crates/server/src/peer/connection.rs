@@ -334,9 +334,10 @@ impl PendingRequests {
     fn fail(&self, why: &str) {
         let open = std::mem::take(&mut self.0.lock().open);
         for (flight, answer) in open.into_values() {
-            let error = match flight.is_sent() {
-                true => TransportError::Lost(why.to_owned()),
-                false => TransportError::Unreachable(why.to_owned()),
+            let error = if flight.is_sent() {
+                TransportError::Lost(why.to_owned())
+            } else {
+                TransportError::Unreachable(why.to_owned())
             };
             let _gone = answer.send(Err(error));
         }

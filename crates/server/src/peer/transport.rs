@@ -141,9 +141,10 @@ impl Transport for PeerTransport {
                 Ok(Err(_)) => "this member has closed the connection".to_owned(),
                 Err(_) => format!("no answer within {} ms", time_limit.as_millis()),
             };
-            match waits.0.is_sent() {
-                true => Err(TransportError::Lost(why)),
-                false => Err(TransportError::Unreachable(why)),
+            if waits.0.is_sent() {
+                Err(TransportError::Lost(why))
+            } else {
+                Err(TransportError::Unreachable(why))
             }
         }
         .boxed()

@@ -118,9 +118,10 @@ pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<Guard
     let served =
         state.served().filter(|(of, _, found)| *of == org && found.facts().fingerprint == fingerprint);
     let served: Vec<&HostPattern> = served.map(|(_, host, _)| host).collect();
-    let then = match write.http.acme.is_on() {
-        true => "without another certificate HTTPS fails there until the CA has issued one",
-        false => "without another certificate HTTPS fails there until you upload one",
+    let then = if write.http.acme.is_on() {
+        "without another certificate HTTPS fails there until the CA has issued one"
+    } else {
+        "without another certificate HTTPS fails there until you upload one"
     };
     let effect = match served.as_slice() {
         [] => "no route uses it".to_owned(),

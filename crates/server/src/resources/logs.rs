@@ -60,10 +60,7 @@ pub(crate) async fn logs(
     let (env, node) = found.filter(|(env, _)| state.org_of(*env) == Some(org)).ok_or_else(gone)?;
     let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
     let permit = http.streams.take()?;
-    let form = match query.follow && streams::wants_events(&parts.headers) {
-        true => Form::Events,
-        false => Form::Text,
-    };
+    let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let LogsQuery { lines, previous, since, stream, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, stream };
     let (tail_lines, follow) = (query.tail.unwrap_or(TAIL), query.follow);

@@ -44,9 +44,10 @@ fn known(state: &Decided, caller: &Caller, id: RequestId, now: Timestamp) -> Req
     let visible = state.requests.get(id).filter(|decided| is_visible(state, Some(caller), decided));
     let Some(decided) = visible else {
         let horizon = state.requests.horizon().max(now.minus(limits::REQUEST_HORIZON));
-        return match id.time() < horizon {
-            true => nothing(RequestVerdict::Expired, true),
-            false => nothing(RequestVerdict::NotSeen, false),
+        return if id.time() < horizon {
+            nothing(RequestVerdict::Expired, true)
+        } else {
+            nothing(RequestVerdict::NotSeen, false)
         };
     };
     let (verdict, reason, code) = match &decided.verdict {

@@ -135,9 +135,10 @@ pub(crate) async fn set(write: Write<SecretsRequest>, _: EnvironmentRef) -> Resu
         (name, sealed)
     };
     let set: BTreeMap<_, _> = secrets.into_iter().map(seal).collect();
-    let command = match has_values && set.is_empty() && unset.is_empty() {
-        true => SecretsCommand::Carry { env, base },
-        false => SecretsCommand::Change { env, base, key: new, set, unset },
+    let command = if has_values && set.is_empty() && unset.is_empty() {
+        SecretsCommand::Carry { env, base }
+    } else {
+        SecretsCommand::Change { env, base, key: new, set, unset }
     };
     Ok((Command::Secrets(command), lock).into())
 }

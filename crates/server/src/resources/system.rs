@@ -85,9 +85,10 @@ fn disk(http: &Http) -> Option<String> {
     let by_operator = |cluster: &Cluster| {
         cluster.settings().failover == holdfast_api::Failover::Operator && cluster.has_other_voters()
     };
-    Some(match cluster.is_some_and(by_operator) {
-        true => format!("{why}; another member can take them: holdfast cluster handover NODE"),
-        false => why,
+    Some(if cluster.is_some_and(by_operator) {
+        format!("{why}; another member can take them: holdfast cluster handover NODE")
+    } else {
+        why
     })
 }
 

@@ -173,10 +173,11 @@ const WRONG_MS: [u64; 3] = [9_000, 3 * 3_600_000, 3 * 24 * 3_600_000];
 fn clock_jump(world: &Arc<World>, node: NodeId, wait: u64) {
     let mut nodes = world.nodes();
     let many = nodes.len() > 1 && world.random.percent(40);
-    match many {
+    if many {
         // All but one follow a wrong time server.
-        true => nodes.retain(|other| *other != node),
-        false => nodes = vec![node],
+        nodes.retain(|other| *other != node)
+    } else {
+        nodes = vec![node]
     }
     let far = world.random.below(WRONG_MS[world.random.below(3) as usize]).cast_signed();
     let ahead = if world.random.percent(40) { -far } else { far };
@@ -406,10 +407,7 @@ pub(crate) async fn promote(world: Arc<World>, node: NodeId) {
     let won = matches!(result, Promotion::Succeeded(_));
     observed.promotions[place].result = Some(result);
     drop(observed);
-    world.count(|tally| match won {
-        true => tally.promoted += 1,
-        false => tally.not_promoted += 1,
-    });
+    world.count(|tally| if won { tally.promoted += 1 } else { tally.not_promoted += 1 });
 }
 
 /// Ends all faults: every machine has power and space, every process runs, every link is up.

@@ -111,10 +111,7 @@ pub(crate) async fn admit(world: &Arc<World>, era: Era, votes: bool) -> Option<N
     let Some(Answer::Executed { done, .. }) = decided(world, era, admitting).await else { return None };
     let node = done.node?;
     world.say(|| format!("{} is let in, votes: {votes}", number(node)));
-    world.count(|tally| match votes {
-        true => tally.voters_added += 1,
-        false => tally.learners_added += 1,
-    });
+    world.count(|tally| if votes { tally.voters_added += 1 } else { tally.learners_added += 1 });
     world.add_machine(node, Membership { era, recovered_at: None }, None);
     world.start(node);
     Some(node)

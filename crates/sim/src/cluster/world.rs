@@ -218,10 +218,7 @@ impl World {
     /// The cluster that counts in the end.
     pub(crate) fn era(&self) -> Era {
         let recovered = |machine: &Machine| machine.cluster.era == Era::Recovered;
-        match lock(&self.machines).values().any(recovered) {
-            true => Era::Recovered,
-            false => Era::First,
-        }
+        if lock(&self.machines).values().any(recovered) { Era::Recovered } else { Era::First }
     }
 
     pub(crate) fn era_of(&self, node: NodeId) -> Era {

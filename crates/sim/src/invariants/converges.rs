@@ -45,9 +45,10 @@ pub(crate) fn check(
         // Nothing replaces what a failed first deploy has left, so it stays until its node is confirmed as lost.
         let is_left_over =
             state.envs[&instance.env].serving.is_none() && !state.scheduler.is_lost(instance.node);
-        let is_settled = match counts(instance) {
-            true => instance.state == InstanceState::Ready,
-            false => !instance.is_live() || is_left_over,
+        let is_settled = if counts(instance) {
+            instance.state == InstanceState::Ready
+        } else {
+            !instance.is_live() || is_left_over
         };
         ensure(is_settled, || format!("{id} is {:?}", instance.state))?;
     }

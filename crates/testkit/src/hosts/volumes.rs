@@ -120,9 +120,10 @@ impl VolumeSite {
         self.backup(app)?;
         self.volumes(app, &["verify", "data"])?.executed()?;
         let backup = self.newest(app, "backups")?;
-        match backup["proof"].is_null() {
-            true => Err(Failure(format!("a verified backup has no proof: {backup}"))),
-            false => Ok(backup),
+        if backup["proof"].is_null() {
+            Err(Failure(format!("a verified backup has no proof: {backup}")))
+        } else {
+            Ok(backup)
         }
     }
 

@@ -43,13 +43,14 @@ impl Manifest {
             let earlier = &self.volumes[..place];
             if let Some(other) = earlier.iter().find(|other| other.name == volume.name) {
                 let (name, process) = (&other.name, &other.process);
-                let problem = match *process == volume.process {
-                    true => format!("an earlier volume is named {name}; choose another name"),
-                    false => format!(
+                let problem = if *process == volume.process {
+                    format!("an earlier volume is named {name}; choose another name")
+                } else {
+                    format!(
                         "process {process} mounts {name} already, and a volume has one writer; give process {} a \
                          volume with another name",
                         volume.process
-                    ),
+                    )
                 };
                 return unsound(at("name"), problem);
             }
@@ -100,10 +101,11 @@ impl Volume {
 
     /// Why this is no owner of a volume; none if it is one.
     pub fn owner_problem(owner: &str) -> Option<String> {
-        let is_valid = |part: &str| match part.bytes().all(|byte| byte.is_ascii_digit()) {
-            // The largest number means "unchanged" to chown.
-            true => part.parse::<u32>().is_ok_and(|id| id < u32::MAX),
-            false => {
+        let is_valid = |part: &str| {
+            if part.bytes().all(|byte| byte.is_ascii_digit()) {
+                // The largest number means "unchanged" to chown.
+                part.parse::<u32>().is_ok_and(|id| id < u32::MAX)
+            } else {
                 let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
                 part.len() <= OWNER_BYTES && !part.starts_with('-') && part.bytes().all(is_allowed)
             }

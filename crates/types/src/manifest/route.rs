@@ -80,9 +80,10 @@ impl Manifest {
     /// The mode of a route that names none: `http` if its port says that it speaks HTTP, or is checked by plain HTTP.
     pub fn default_mode(&self, route: &Route) -> RouteMode {
         let process = self.processes.get(&route.process);
-        match process.is_some_and(|process| process.speaks_http(&route.port)) {
-            true => RouteMode::Http,
-            false => RouteMode::Tls,
+        if process.is_some_and(|process| process.speaks_http(&route.port)) {
+            RouteMode::Http
+        } else {
+            RouteMode::Tls
         }
     }
 }

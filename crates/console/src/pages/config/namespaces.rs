@@ -67,9 +67,10 @@ pub(crate) static ACTIONS: &[Action] = &[
 /// `GET /config`: all namespaces, or values found in them.
 pub(crate) async fn list(page: PageContext) -> Response {
     let is_search = ["search", "tag"].iter().any(|name| !page.url.param(name).is_empty());
-    let (title, content) = match is_search {
-        true => ("Search results", search(&page).await),
-        false => ("Configuration", namespaces(&page).await),
+    let (title, content) = if is_search {
+        ("Search results", search(&page).await)
+    } else {
+        ("Configuration", namespaces(&page).await)
     };
     page.render(title, if is_search { Refresh::Never } else { Refresh::OnEvents }, content)
 }

@@ -111,9 +111,10 @@ fn settings(form: &FormData) -> [(String, Value); 7] {
     let people = |roles: &str, people: &str| {
         let [roles, people] =
             [roles, people].map(|name| form.get(name).split_whitespace().collect::<Vec<_>>());
-        match roles.is_empty() && people.is_empty() {
-            true => Value::Null,
-            false => json!({ "roles": roles, "people": people }),
+        if roles.is_empty() && people.is_empty() {
+            Value::Null
+        } else {
+            json!({ "roles": roles, "people": people })
         }
     };
     let bytes = form.get("bytes");

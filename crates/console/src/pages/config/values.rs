@@ -152,9 +152,10 @@ pub(super) fn edit_arguments(form: &FormData) -> Vec<String> {
         _ => {
             let text = text(form);
             // Shells remember commands, and refuse very long ones.
-            let mut arguments = match form.is_secret() || text.len() > ARGUMENT {
-                true => vec!["--from-file".to_owned(), format!("{key}=FILE")],
-                false => vec![format!("{key}={text}")],
+            let mut arguments = if form.is_secret() || text.len() > ARGUMENT {
+                vec!["--from-file".to_owned(), format!("{key}=FILE")]
+            } else {
+                vec![format!("{key}={text}")]
             };
             for (option, name) in [("--type", "kind"), ("--description", "description")] {
                 arguments.extend([option.to_owned(), form.get(name).to_owned()]);

@@ -130,10 +130,7 @@ impl Case<'_> {
 
     fn is_on_base(&self) -> Result<(), Rejection> {
         let moved = outdated(self.namespace, self.edits().into_iter());
-        match moved.is_empty() {
-            true => Ok(()),
-            false => Err(ConfigRefusal::BaseMoved(moved).into()),
-        }
+        if moved.is_empty() { Ok(()) } else { Err(ConfigRefusal::BaseMoved(moved).into()) }
     }
 
     fn edit(
@@ -206,9 +203,10 @@ impl Case<'_> {
 
     /// Checks that the reviewed revision is the current one.
     fn check_revision(&self, seen: u32) -> Result<(), Rejection> {
-        match self.change.revision == seen {
-            true => Ok(()),
-            false => Err(ConfigRefusal::OtherRevision { seen, now: self.change.revision }.into()),
+        if self.change.revision == seen {
+            Ok(())
+        } else {
+            Err(ConfigRefusal::OtherRevision { seen, now: self.change.revision }.into())
         }
     }
 
@@ -286,9 +284,10 @@ impl Case<'_> {
     fn publishes(&self, by: Who) -> Result<(), Rejection> {
         let (state, now) = (self.state, self.context.now);
         // A scheduled change is published by the platform in the name of the user who scheduled it.
-        let (writes, reviews_here) = match by == self.by {
-            true => (caller_is_writer(state, &self.policy, self.context), false),
-            false => (is_writer(state, &self.policy, by, now), is_reviewer(state, &self.policy, by, now)),
+        let (writes, reviews_here) = if by == self.by {
+            (caller_is_writer(state, &self.policy, self.context), false)
+        } else {
+            (is_writer(state, &self.policy, by, now), is_reviewer(state, &self.policy, by, now))
         };
         if self.policy.direct && writes || reviews_here {
             return Ok(());
@@ -303,9 +302,10 @@ impl Case<'_> {
         // Settings and reviewers may have changed since the approvals were given.
         let needed = needed(&self.policy, self.change);
         let has = approved(self.state, &self.policy, self.change, self.context.now);
-        match has < needed {
-            true => Err(ConfigRefusal::TooFewApprovals { needed, has }.into()),
-            false => self.is_on_base(),
+        if has < needed {
+            Err(ConfigRefusal::TooFewApprovals { needed, has }.into())
+        } else {
+            self.is_on_base()
         }
     }
 

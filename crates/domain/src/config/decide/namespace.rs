@@ -95,9 +95,10 @@ pub(super) fn set(
         return Ok(done(Vec::new(), "nothing to change"));
     }
     let before = rules(state, found.parent, &found.settings);
-    let note = match rules(state, parent, &settings).are_looser_than(&before) {
-        true => ": less is reviewed there than before",
-        false => "",
+    let note = if rules(state, parent, &settings).are_looser_than(&before) {
+        ": less is reviewed there than before"
+    } else {
+        ""
     };
     let summary = format!("changed namespace {}{note}", found.path);
     let set = is_set.then_some(ConfigEvent::NamespaceSet { namespace, parent, description, settings });

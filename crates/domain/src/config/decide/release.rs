@@ -86,10 +86,7 @@ pub(super) fn prepare_edits(
         based.push(edit);
     }
     at_most("bytes of the values of one change", bytes, limits::CONFIG_CHANGE_BYTES as u64)?;
-    match mismatches.is_empty() {
-        true => Ok(based),
-        false => Err(ConfigRefusal::Versions(mismatches).into()),
-    }
+    if mismatches.is_empty() { Ok(based) } else { Err(ConfigRefusal::Versions(mismatches).into()) }
 }
 
 /// Keys that are compared and not written are in these versions.
@@ -102,10 +99,7 @@ pub(super) fn check_versions(
     at_most("keys that are compared at once", versions.len() as u64, limits::CONFIG_EDITS as u64)?;
     let others = versions.iter().filter_map(|(key, wanted)| other_than(found, key, *wanted));
     let mismatches: Vec<Mismatch> = others.collect();
-    match mismatches.is_empty() {
-        true => Ok(()),
-        false => Err(ConfigRefusal::Versions(mismatches).into()),
-    }
+    if mismatches.is_empty() { Ok(()) } else { Err(ConfigRefusal::Versions(mismatches).into()) }
 }
 
 /// The version of a key, if it differs from the expected one.
@@ -130,18 +124,16 @@ fn check_expected(
         (Expect::Something, Some(_)) | (Expect::Nothing, None) | (Expect::Version(_), _) => true,
         (Expect::Event(_) | Expect::Something, None) | (Expect::Nothing, Some(_)) => false,
     };
-    match is_met {
-        true => Ok(()),
-        false => Err(ConfigRefusal::OtherState { what: key.to_string(), event }.into()),
-    }
+    if is_met { Ok(()) } else { Err(ConfigRefusal::OtherState { what: key.to_string(), event }.into()) }
 }
 
 /// A key that is deleted was there, or is inherited.
 fn check_exists(state: &State, found: &Namespace, key: &ConfigKey) -> Result<(), Rejection> {
     let inherited = || found.parent.is_some_and(|parent| state.config.is_there_for_all(parent, key));
-    match found.entries.contains_key(key) || inherited() {
-        true => Ok(()),
-        false => Err(missing(format!("key {key} of {}", found.path))),
+    if found.entries.contains_key(key) || inherited() {
+        Ok(())
+    } else {
+        Err(missing(format!("key {key} of {}", found.path)))
     }
 }
 

@@ -44,9 +44,10 @@ pub fn notes(status: &BackupStatus) -> Vec<String> {
     let none = status.place.is_none().then(|| none.to_owned());
     let failures = status.failures.iter().map(|failure| {
         let (step, why, at) = (&failure.step, &failure.why, output::time(failure.at));
-        match failure.goes_on {
-            true => format!("note: {step} failed at {at} and is retried: {why}"),
-            false => format!("note: {step} failed at {at}, and has worked since: {why}"),
+        if failure.goes_on {
+            format!("note: {step} failed at {at} and is retried: {why}")
+        } else {
+            format!("note: {step} failed at {at}, and has worked since: {why}")
         }
     });
     none.into_iter().chain(failures).collect()

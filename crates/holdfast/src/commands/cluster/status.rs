@@ -85,9 +85,10 @@ fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
         (false, false) => "learner",
     };
     let ago = |ms: u64| format!("{} ago", output::span(DurationMs::from_ms(ms)));
-    let heard = match row.node == status.own {
-        true => "here".to_owned(),
-        false => row.heard_ms.map_or_else(|| "never".to_owned(), ago),
+    let heard = if row.node == status.own {
+        "here".to_owned()
+    } else {
+        row.heard_ms.map_or_else(|| "never".to_owned(), ago)
     };
     let snapshot = match (row.snapshot_event, row.snapshot_age_ms) {
         (Some(event), Some(age)) => format!("{event}, {}", ago(age)),

@@ -193,9 +193,10 @@ pub async fn edit(context: &Context, args: EditArgs) -> Result<(), Failure> {
     let edits = edits::read(context, &view.change.namespace, &given).await?;
     if edits.is_empty() && drop.is_empty() && title.is_none() && !rebase {
         let what = "there is nothing to change: name a value, --drop, --title or --rebase";
-        let hint = match submit {
-            true => format!("holdfast config submit {id} submits it as it is"),
-            false => format!("holdfast config edit {id} --rebase"),
+        let hint = if submit {
+            format!("holdfast config submit {id} submits it as it is")
+        } else {
+            format!("holdfast config edit {id} --rebase")
         };
         return Err(Failure::usage(what, hint));
     }
@@ -332,9 +333,10 @@ async fn suggest_review_step(context: &Context, change: ChangeId, after: EventId
     if let Some(row) = open.iter().find(|row| row.id == change) {
         next(
             context,
-            &match row.approvals < row.needed {
-                true => format!("a reviewer says: holdfast config approve {change}"),
-                false => format!("holdfast config publish {change}"),
+            &if row.approvals < row.needed {
+                format!("a reviewer says: holdfast config approve {change}")
+            } else {
+                format!("holdfast config publish {change}")
             },
         );
     }

@@ -164,10 +164,7 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
                 document = next?;
                 let new = self::input(&args, text.as_ref(), &document).map(Arc::new);
                 // A program that keeps its input also keeps its file.
-                let new = new.and_then(|new| match new == input {
-                    true => Ok(new),
-                    false => write(&args, &new).map(|()| new),
-                });
+                let new = new.and_then(|new| if new == input {Ok(new)} else {write(&args, &new).map(|()| new)});
                 if let Some(new) = new.as_ref().ok().filter(|new| **new != input) {
                     input = new.clone();
                     accepted = update(&args, &input, &mut program, &mut signals).await?;
@@ -181,9 +178,10 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
 }
 
 fn input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<Input, String> {
-    let mut variables = match args.no_env {
-        true => BTreeMap::new(),
-        false => form::variables(document).map_err(|error| error.to_string())?,
+    let mut variables = if args.no_env {
+        BTreeMap::new()
+    } else {
+        form::variables(document).map_err(|error| error.to_string())?
     };
     variables.retain(|name, value| {
         let excluded = exclusion(args, name, value);

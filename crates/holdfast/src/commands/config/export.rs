@@ -58,12 +58,11 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
     } else {
         let written = files::write(&values, format)?;
         written.lost.iter().for_each(|lost| output::note(&format!("note: {lost}")));
-        match is_stdout {
-            true => {
-                output::raw(&written.bytes);
-                return Ok(());
-            }
-            false => write_file(&to, &written.bytes, replace)?,
+        if is_stdout {
+            output::raw(&written.bytes);
+            return Ok(());
+        } else {
+            write_file(&to, &written.bytes, replace)?
         }
     }
     let (to, bytes) =

@@ -154,9 +154,10 @@ async fn explain_missing(
 pub async fn list(context: &Context, args: ListArgs) -> Result<(), Failure> {
     let ListArgs { namespace, prefix, tag, search, own, release, event, client } = args;
     let Some(namespace) = namespace else {
-        return match search.is_some() || tag.is_some() {
-            true => find(context, SearchQuery { search, tag, ..SearchQuery::default() }).await,
-            false => namespaces::run(context, None).await,
+        return if search.is_some() || tag.is_some() {
+            find(context, SearchQuery { search, tag, ..SearchQuery::default() }).await
+        } else {
+            namespaces::run(context, None).await
         };
     };
     let query = ValuesQuery { prefix, tag, search, release, event, client, ..ValuesQuery::default() };

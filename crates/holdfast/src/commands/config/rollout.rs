@@ -93,9 +93,10 @@ async fn read(context: &Context, namespace: &NamespacePath) -> Result<RolloutAns
 }
 
 fn describe_stages(namespace: &NamespacePath, stages: &Stages) -> String {
-    match stages.is_empty() {
-        true => format!("releases of {namespace} are rolled out to all clients at once"),
-        false => format!("releases of {namespace} are rolled out in stages: {stages}"),
+    if stages.is_empty() {
+        format!("releases of {namespace} are rolled out to all clients at once")
+    } else {
+        format!("releases of {namespace} are rolled out in stages: {stages}")
     }
 }
 
@@ -144,9 +145,12 @@ fn clients_of(stage: &StageRow) -> String {
 /// `holdfast config clients`, with the number of clients of each release
 pub async fn clients(context: &Context, namespace: &NamespacePath) -> Result<(), Failure> {
     let rows = context.rows(routes::CONFIG_CLIENTS, &[&context.org, namespace]).await?;
-    let release = |row: &ClientRow| match row.release == row.wanted {
-        true => row.release.to_string(),
-        false => format!("{} (should be {})", row.release, row.wanted),
+    let release = |row: &ClientRow| {
+        if row.release == row.wanted {
+            row.release.to_string()
+        } else {
+            format!("{} (should be {})", row.release, row.wanted)
+        }
     };
     let headings = ["CLIENT", "NAMESPACE", "RELEASE", "HEALTH", "REPORTED"];
     output::list(context.form, &rows, (&headings, "no client has reported recently"), |row| {

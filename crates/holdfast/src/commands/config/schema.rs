@@ -62,8 +62,5 @@ fn read(file: &Path) -> Result<Json, Failure> {
         let why = text.split(" at line ").next().unwrap_or_default();
         invalid(format!(":{}:{}: invalid JSON: {why}", error.line(), error.column()))
     })?;
-    match exact_json::is_lost(&schema) {
-        true => Err(invalid(format!(": {}", exact_json::LOST))),
-        false => Ok(schema),
-    }
+    if exact_json::is_lost(&schema) { Err(invalid(format!(": {}", exact_json::LOST))) } else { Ok(schema) }
 }

@@ -138,9 +138,10 @@ fn records(status: &DnsStatus, name: &DnsName, seen: &str) -> Vec<Finding> {
         }));
     }
     for address in wanted.iter().filter(|address| !found.contains(address)) {
-        let effect = match found.iter().any(|other| other.is_ipv4() == address.is_ipv4()) {
-            true => "that edge gets none of its clients".to_owned(),
-            false => format!("{}-only clients cannot get in", family(*address)),
+        let effect = if found.iter().any(|other| other.is_ipv4() == address.is_ipv4()) {
+            "that edge gets none of its clients".to_owned()
+        } else {
+            format!("{}-only clients cannot get in", family(*address))
         };
         findings.push(wrong(format!("has no {} record for {address}: {effect}", record_type(*address))));
     }

@@ -165,9 +165,10 @@ fn certificates(rows: &[CertificateRow], now: Timestamp) -> Vec<Finding> {
         Some(Finding::attention("certificates", format!("{} {what}{why}", row.name), "holdfast certs"))
     };
     let findings: Vec<Finding> = rows.iter().filter_map(finding).collect();
-    match findings.is_empty() && !rows.is_empty() {
-        true => vec![Finding::ok("certificates", format!("{} names, none expires soon", rows.len()))],
-        false => findings,
+    if findings.is_empty() && !rows.is_empty() {
+        vec![Finding::ok("certificates", format!("{} names, none expires soon", rows.len()))]
+    } else {
+        findings
     }
 }
 
@@ -211,9 +212,10 @@ fn links(rows: &[NodeRow]) -> Vec<Finding> {
         Some(Finding::attention("overlay", what, "holdfast nodes list"))
     });
     let findings: Vec<Finding> = failed.chain(down).collect();
-    match findings.is_empty() && !all.is_empty() {
-        true => vec![Finding::ok("overlay", format!("{} links between hosts, all up", all.len()))],
-        false => findings,
+    if findings.is_empty() && !all.is_empty() {
+        vec![Finding::ok("overlay", format!("{} links between hosts, all up", all.len()))]
+    } else {
+        findings
     }
 }
 

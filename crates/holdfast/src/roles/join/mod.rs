@@ -102,9 +102,10 @@ struct Join<'a> {
 /// Joins, and with `--foreground` runs the roles until it is stopped.
 pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result<(), Failure> {
     let given = command_line.subcommand_matches("join").expect("it is this command").clone();
-    let data_dir = match args.foreground {
-        true => args.common.data_dir.clone(),
-        false => service::prepare(&given, &args.common.data_dir)?,
+    let data_dir = if args.foreground {
+        args.common.data_dir.clone()
+    } else {
+        service::prepare(&given, &args.common.data_dir)?
     };
     let data_dir = process::data_dir(&data_dir)?;
     let known = Identity::load(&data_dir.join(IDENTITY_FILE))?;
@@ -115,9 +116,10 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     let (routing, agent_metrics) = (args.routing.clone(), args.agent_metrics);
     let machine = Machine { data_dir, roles, routing, agent_metrics, given };
     let join = Join { token: token(global)?, args, global, machine, known };
-    match join.args.foreground {
-        true => join.machine.supervise("join", async |children| join.in_foreground(children).await),
-        false => holdfast_rt::block_on(&process::single_thread()?, service::join(&join)),
+    if join.args.foreground {
+        join.machine.supervise("join", async |children| join.in_foreground(children).await)
+    } else {
+        holdfast_rt::block_on(&process::single_thread()?, service::join(&join))
     }
 }
 

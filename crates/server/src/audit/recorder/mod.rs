@@ -378,9 +378,10 @@ impl Recorder {
             let why = self.audit.error().unwrap_or_default();
             lines.insert(0, (at, position, lost_note(lost, &why)));
         }
-        match lines.is_empty() {
-            true => self.check_files(journal, at, position).await,
-            false => self.write(journal, lines, lost).await,
+        if lines.is_empty() {
+            self.check_files(journal, at, position).await
+        } else {
+            self.write(journal, lines, lost).await
         }
         drop(waiting);
     }

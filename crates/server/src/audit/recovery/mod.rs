@@ -61,9 +61,10 @@ impl Journal {
         let sealed = self.dir.join(end.start.name());
         // A rename failed half way: nothing was moved away.
         let is_sealed = end.length > 0 && self.has_line_ends(&sealed, &[(end.length, end.chain)])?;
-        let rescued = match is_sealed {
-            true => Rescued { sealed: None, start: behind, content: Vec::new() },
-            false => self.rescue(end),
+        let rescued = if is_sealed {
+            Rescued { sealed: None, start: behind, content: Vec::new() }
+        } else {
+            self.rescue(end)
         };
         let other = self.set_aside(&path, &rescued.content, end.entries)?;
         if let Some((start, content)) = &rescued.sealed {
@@ -182,9 +183,10 @@ impl Tail {
 pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), JournalError> {
     let path = dir.join(NAME);
     if !disk.exists(&path)? {
-        match disk.exists(&dir.join(NEXT))? {
-            true => disk.rename(&dir.join(NEXT), &path)?,
-            false => disk.create(&path)?.sync_data()?,
+        if disk.exists(&dir.join(NEXT))? {
+            disk.rename(&dir.join(NEXT), &path)?
+        } else {
+            disk.create(&path)?.sync_data()?
         }
     }
     // Also for an existing file: its creator may have crashed before the name was durable.

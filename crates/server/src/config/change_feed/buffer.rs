@@ -39,9 +39,10 @@ impl Message {
     /// the first part again.
     pub(crate) fn new(news: &ConfigNews, position: Position) -> Self {
         let json = serde_json::to_string(news).expect("news have no type that JSON refuses");
-        let id = match news.more {
-            true => String::new(),
-            false => format!("id: {}.{}@{}\n", news.event, news.epoch, news.log),
+        let id = if news.more {
+            String::new()
+        } else {
+            format!("id: {}.{}@{}\n", news.event, news.epoch, news.log)
         };
         let kind = if news.deleted { "deleted" } else { "news" };
         let head = format!("event: {kind}\n{id}data: ");

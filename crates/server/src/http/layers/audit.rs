@@ -242,9 +242,10 @@ impl Watched {
         let (body, is_whole) = self.attempt.body();
         let is_whole = is_whole || !self.has_body();
         // A raw value may look like JSON and still be a secret.
-        let body = match is_raw(parts) {
-            true => json!({ "value": String::from_utf8_lossy(&body) }).to_string().into(),
-            false => body,
+        let body = if is_raw(parts) {
+            json!({ "value": String::from_utf8_lossy(&body) }).to_string().into()
+        } else {
+            body
         };
         let path = parts.uri.path_and_query().map_or("/", |whole| whole.as_str());
         let id = request_id(headers);

@@ -259,13 +259,14 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
     if let Some(Ok(caller)) = sessions::authenticated(http, request.extensions()) {
         audit::Attempt::is_of(request.extensions(), caller.actor());
     }
-    let mut request = match forwarding::is_here(http, operation, &request) {
-        true => request,
+    let mut request = if forwarding::is_here(http, operation, &request) {
+        request
+    } else {
         // Boxed, since most requests are not forwarded.
-        false => match Box::pin(forward(http, operation, request_id, request)).await {
+        match Box::pin(forward(http, operation, request_id, request)).await {
             Ok(request) => *request,
             Err(response) => return *response,
-        },
+        }
     };
     let current = forwarding::current(http);
     let authorized = authenticated(http, operation, request.headers(), request.extensions());

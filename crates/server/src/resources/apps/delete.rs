@@ -87,9 +87,10 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
     let labels: Vec<String> = envs.iter().map(|(id, _)| state.env_label(*id)).collect();
     Shown {
         will,
-        touches: vec![match labels.is_empty() {
-            true => "no environment: it has none".to_owned(),
-            false => format!("{}, and nothing of any other", labels.join(", ")),
+        touches: vec![if labels.is_empty() {
+            "no environment: it has none".to_owned()
+        } else {
+            format!("{}, and nothing of any other", labels.join(", "))
         }],
         irreversible,
         invariants: vec![

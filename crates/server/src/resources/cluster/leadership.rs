@@ -91,8 +91,8 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
     if !status.voters.contains(&to) {
         return Err(refused(Code::Conflict, format!("{name} does not vote, so it cannot lead")));
     }
-    let (will, proven_by) = match hangs {
-        true => (
+    let (will, proven_by) = if hangs {
+        (
             vec![
                 format!("{from} steps down at once, since its disk does not answer"),
                 format!("{name} is elected and opens the epoch after {}", head.epoch),
@@ -101,8 +101,9 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
                 ),
             ],
             format!("{name} has everything that {from} sent to the others before the election"),
-        ),
-        false => (
+        )
+    } else {
+        (
             vec![
                 format!(
                     "{from} takes no new write, finishes those in flight, and waits until {name} has everything"
@@ -111,7 +112,7 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
                 format!("if anything fails before the election, {from} continues as before"),
             ],
             format!("{name} has every entry before the election"),
-        ),
+        )
     };
     let lag = status.matched.get(&to).map(|at| head.index.get().saturating_sub(at.get()));
     Ok(Shown {

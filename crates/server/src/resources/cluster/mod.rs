@@ -167,10 +167,7 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
         MemberRow {
             votes: status.firm.contains(node),
             clock_ahead_ms: clocks.members.get(node).copied(),
-            heard_ms: match *node == status.own {
-                true => Some(0),
-                false => heard(node).map(|at| now.since(at).as_ms()),
-            },
+            heard_ms: if *node == status.own { Some(0) } else { heard(node).map(|at| now.since(at).as_ms()) },
             trouble: troubles.reduce(|one, other| format!("{one}; {other}")),
             ..row
         }

@@ -102,12 +102,13 @@ fn shown(cluster: &Cluster, validation: &Validation) -> Shown {
         .filter(|(_, answer)| matches!(answer, PreVote::Silent(_)))
         .map(|(node, _)| name_of(cluster, *node))
         .collect();
-    let lost = match silent.is_empty() {
-        true => "nothing is lost: every voter promises its vote and none has more entries".to_owned(),
-        false => format!(
+    let lost = if silent.is_empty() {
+        "nothing is lost: every voter promises its vote and none has more entries".to_owned()
+    } else {
+        format!(
             "nothing that was acknowledged is lost; what {} wrote and no majority has was never acknowledged, and is kept aside there when it returns",
             silent.join(" and ")
-        ),
+        )
     };
     Shown {
         will: vec![

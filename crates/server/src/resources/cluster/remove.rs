@@ -42,11 +42,12 @@ pub(crate) async fn remove(
             Err(refused) => return Finished::refused(refused),
         };
         let event = executed.event;
-        let done = match gone(&run, node).await {
-            true => format!("{name} is no member any more; what it says is refused"),
-            false => format!(
+        let done = if gone(&run, node).await {
+            format!("{name} is no member any more; what it says is refused")
+        } else {
+            format!(
                 "{name} is removed by event {event}; the members are changed as soon as a majority answers"
-            ),
+            )
         };
         let done = ActDone { event: Some(event), ..ActDone::executed(done) };
         Finished::in_log(Versioned::new(event, done))

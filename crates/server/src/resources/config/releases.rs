@@ -31,19 +31,19 @@ use std::{ops::Bound, sync::Arc};
 
 /// The history of a namespace.
 fn history(past: &History, id: NamespaceId) -> Result<&Arc<view::NamespaceRow>> {
-    let unknown = || match past.is_broken() {
-        true => view_quarantined(),
-        false => refused(Code::NotVisibleYet, "the history does not know the namespace yet"),
+    let unknown = || {
+        if past.is_broken() {
+            view_quarantined()
+        } else {
+            refused(Code::NotVisibleYet, "the history does not know the namespace yet")
+        }
     };
     past.namespace(id).ok_or_else(unknown)
 }
 
 /// Fails if the view is quarantined before an event: older data would be shown as current.
 fn check_view(past: &History, event: EventId) -> Result<()> {
-    match past.is_broken() && event > past.last_event() {
-        true => Err(view_quarantined()),
-        false => Ok(()),
-    }
+    if past.is_broken() && event > past.last_event() { Err(view_quarantined()) } else { Ok(()) }
 }
 
 /// Reads from the log in a blocking task.
@@ -201,9 +201,10 @@ fn is_wanted(wanted: &ValueFilter<'_>, found: &VersionedValue) -> bool {
 
 /// The index of a release; none for release 0, which is empty.
 fn release_index(history: &view::NamespaceRow, release: u32) -> Result<Option<usize>> {
-    match release as usize <= history.releases.len() {
-        true => Ok((release as usize).checked_sub(1)),
-        false => Err(missing(format_args!("release {release} of {}", history.path))),
+    if release as usize <= history.releases.len() {
+        Ok((release as usize).checked_sub(1))
+    } else {
+        Err(missing(format_args!("release {release} of {}", history.path)))
     }
 }
 

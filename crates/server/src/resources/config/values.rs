@@ -117,9 +117,10 @@ fn tag_of(seen: &Seen<'_>, media: &str) -> String {
 /// A response with these bytes.
 fn plain(event: EventId, media: &'static str, bytes: Vec<u8>) -> Response {
     let mut response = Versioned::new(event, ()).into_response();
-    let media = match media.starts_with("text/") {
-        true => HeaderValue::from_str(&format!("{media}; charset=utf-8")).expect("a media type"),
-        false => HeaderValue::from_static(media),
+    let media = if media.starts_with("text/") {
+        HeaderValue::from_str(&format!("{media}; charset=utf-8")).expect("a media type")
+    } else {
+        HeaderValue::from_static(media)
     };
     response.headers_mut().insert(header::CONTENT_TYPE, media);
     // Browsers must not interpret values as pages of this server.
@@ -284,9 +285,10 @@ pub(crate) async fn show(
     let namespace_ref = find_namespace(&state, org, &namespace)?;
     let key = key(&name)?;
     let gone = || missing(format_args!("key {key} of {namespace}"));
-    let old = match is_past {
-        true => Some(releases::value(&http, namespace_ref.id, &key, &query).await?.ok_or_else(gone)?),
-        false => None,
+    let old = if is_past {
+        Some(releases::value(&http, namespace_ref.id, &key, &query).await?.ok_or_else(gone)?)
+    } else {
+        None
     };
     let (from, entry) = match &old {
         Some((from, entry)) => (from, entry),
@@ -373,14 +375,13 @@ pub(crate) async fn put(
         let entry = namespace_ref.found.entries.get(&key);
         let before = entry.and_then(Entry::value).map(Arc::as_ref);
         let was_secret = state.config.is_secret(namespace_ref.id, &key);
-        let value = match request.is_raw() {
-            true => {
-                let is_bytes = query.kind == Some(ValueKind::Binary) || is_bytes(&request);
-                let body = if is_bytes { &request.body } else { without_line_end(&request.body) };
-                from_api::kind(query.kind, was_secret, || guess_kind(is_bytes, body))
-                    .and_then(|kind| from_api::of_bytes((kind, body), (None, None), before))
-            }
-            false => from_api::value(&request.json::<ValueBody>()?, before, was_secret),
+        let value = if request.is_raw() {
+            let is_bytes = query.kind == Some(ValueKind::Binary) || is_bytes(&request);
+            let body = if is_bytes { &request.body } else { without_line_end(&request.body) };
+            from_api::kind(query.kind, was_secret, || guess_kind(is_bytes, body))
+                .and_then(|kind| from_api::of_bytes((kind, body), (None, None), before))
+        } else {
+            from_api::value(&request.json::<ValueBody>()?, before, was_secret)
         };
         let put = Put::Set(Arc::new(value.map_err(|why| invalid_value(key.clone(), why))?));
         let expect = submission.precondition.expected().or_else(|| from_api::expect_unchanged(entry, &put));

@@ -213,10 +213,7 @@ impl Reader {
         let judged = self.http.change_feed.permissions_version();
         let changed = std::mem::replace(&mut self.permissions_version, judged) != judged;
         let again = changed || self.caller.session.is_some() || self.of_node.is_some();
-        match !again || self.is_permitted() {
-            true => Ok(Some(message)),
-            false => Err(FeedEnded),
-        }
+        if !again || self.is_permitted() { Ok(Some(message)) } else { Err(FeedEnded) }
     }
 
     /// Whether the caller still has permission.
@@ -227,9 +224,10 @@ impl Reader {
     /// Checks that the node's plan still contains the namespace.
     fn is_named(&self) -> Result<()> {
         let Some((node, org, path)) = &self.of_node else { return Ok(()) };
-        match node_plans::names_config(&self.http.core.state(), *node, *org, path) {
-            true => Ok(()),
-            false => Err(not_named(path)),
+        if node_plans::names_config(&self.http.core.state(), *node, *org, path) {
+            Ok(())
+        } else {
+            Err(not_named(path))
         }
     }
 
@@ -344,10 +342,7 @@ impl Page {
     /// The next change of this page; a partly sent change is always finished.
     async fn follows(&mut self) -> std::result::Result<Option<Message>, FeedEnded> {
         let is_within = matches!(self.last, Some(Position::Within(_)));
-        match is_within || self.count < limits::PAGE_ROWS {
-            true => self.reader.next().await,
-            false => Ok(None),
-        }
+        if is_within || self.count < limits::PAGE_ROWS { self.reader.next().await } else { Ok(None) }
     }
 
     fn end(&self) -> Bytes {

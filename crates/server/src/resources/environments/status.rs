@@ -72,9 +72,10 @@ fn notes(Snapshot { state, observed, .. }: &Snapshot, env: &EnvironmentRef) -> V
 
 fn sentence(line: &plan::Difference) -> String {
     let desired = line.desired.trim_end_matches(" wanted");
-    match line.why.is_empty() {
-        true => format!("{}: wanted {desired}, is {}", line.subject, line.actual),
-        false => format!("{}: wanted {desired}, is {}: {}", line.subject, line.actual, line.why),
+    if line.why.is_empty() {
+        format!("{}: wanted {desired}, is {}", line.subject, line.actual)
+    } else {
+        format!("{}: wanted {desired}, is {}: {}", line.subject, line.actual, line.why)
     }
 }
 

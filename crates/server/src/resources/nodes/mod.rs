@@ -51,9 +51,12 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
     }
     let nodes = read.state.nodes.iter();
     let rows = nodes.map(|(id, node)| with_loss(&read.state, row(&read.state, *id, node, &observed, now)));
-    let rows = rows.map(|row| match leads {
-        true => overlay::with_links(&read.http.core, &read.state, row),
-        false => NodeRow { unknown: Some(NO_LEASES.to_owned()), ..row },
+    let rows = rows.map(|row| {
+        if leads {
+            overlay::with_links(&read.http.core, &read.state, row)
+        } else {
+            NodeRow { unknown: Some(NO_LEASES.to_owned()), ..row }
+        }
     });
     let mut page = read.page(rows.map(|row| (row.name.to_string(), row)));
     for row in &mut page.rows {
@@ -226,9 +229,10 @@ pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Resu
 /// A credential that a node has made.
 fn own_credential(text: &str) -> Result<Secret> {
     let is_valid = |digits: &str| digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    match text.strip_prefix("hf_").is_some_and(is_valid) {
-        true => Ok(Secret::from_text(text)),
-        false => Err(refused(Code::InvalidRequest, "a credential is hf_ and 64 hexadecimal digits")),
+    if text.strip_prefix("hf_").is_some_and(is_valid) {
+        Ok(Secret::from_text(text))
+    } else {
+        Err(refused(Code::InvalidRequest, "a credential is hf_ and 64 hexadecimal digits"))
     }
 }
 

@@ -102,10 +102,7 @@ async fn answer(
 
 /// Checks the name of a plan.
 pub(crate) fn named(held: Held) -> Result<Held> {
-    match held.is_sound() {
-        true => Ok(held),
-        false => Err(refused(Code::InvalidRequest, "no plan has such a name")),
-    }
+    if held.is_sound() { Ok(held) } else { Err(refused(Code::InvalidRequest, "no plan has such a name")) }
 }
 
 /// Fails if a node was not enrolled with this role.

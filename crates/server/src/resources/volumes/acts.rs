@@ -107,11 +107,10 @@ fn for_process(state: &State, new: &Restored, node: &str) -> Option<String> {
         });
     let apart = own.filter(|it| it.name != new.name && it.node != new.node);
     let apart: Vec<String> = apart.map(|it| it.short_name()).collect();
-    Some(match apart.is_empty() {
-        true => format!("from then on {process} runs on {node}, with the new volume"),
-        false => {
-            format!("{process} is then down until these are restored to {node} too: {}", apart.join(", "))
-        }
+    Some(if apart.is_empty() {
+        format!("from then on {process} runs on {node}, with the new volume")
+    } else {
+        format!("{process} is then down until these are restored to {node} too: {}", apart.join(", "))
     })
 }
 

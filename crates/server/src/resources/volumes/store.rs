@@ -208,9 +208,10 @@ fn variables(
 
 /// Refuses credentials in a URL, since it is stored and shown as it is. The domain checks the rest.
 pub(super) fn check_url(field: &str, url: &str) -> Result<()> {
-    match url.contains("://") && url.contains(['@', '?']) {
-        true => Err(invalid(field, "a URL must not contain credentials; set the store's AWS_… variables")),
-        false => Ok(()),
+    if url.contains("://") && url.contains(['@', '?']) {
+        Err(invalid(field, "a URL must not contain credentials; set the store's AWS_… variables"))
+    } else {
+        Ok(())
     }
 }
 

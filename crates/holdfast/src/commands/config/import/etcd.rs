@@ -135,10 +135,11 @@ impl Etcd {
             .connect_timeout(limits::CLIENT_CONNECT.into())
             .timeout(limits::CLIENT_ANSWER.into())
             .no_proxy();
-        let builder = match url.starts_with("http://") {
+        let builder = if url.starts_with("http://") {
             // A machine without certificate roots can still speak plain HTTP.
-            true => builder.tls_certs_only([]),
-            false => with_certificates(builder)?,
+            builder.tls_certs_only([])
+        } else {
+            with_certificates(builder)?
         };
         let http = builder.build().map_err(|error| Failure::local(format!("no client for etcd: {error}")))?;
         let mut etcd = Self { http, url: url.trim_end_matches('/').to_owned(), token: None };
@@ -169,9 +170,10 @@ impl Etcd {
                 .map_err(|error| Refused::Other(format!("unexpected answer: {error}")));
         }
         let text = String::from_utf8_lossy(&body[..body.len().min(500)]).into_owned();
-        match text.contains("larger than max") {
-            true => Err(Refused::TooLarge),
-            false => Err(Refused::Other(format!("status {status} with {text}"))),
+        if text.contains("larger than max") {
+            Err(Refused::TooLarge)
+        } else {
+            Err(Refused::Other(format!("status {status} with {text}")))
         }
     }
 

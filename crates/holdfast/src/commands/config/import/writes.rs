@@ -72,12 +72,11 @@ impl Writes<'_> {
                 1 => self.note.clone(),
                 all => format!("{} ({} of {all})", self.note, nth + 1),
             };
-            let sent = match self.is_reviewed {
-                true => self.context.write(routes::DRAFT, path, &DraftRequest { title: note, edits }).await,
-                false => {
-                    let request = WriteRequest { edits, note, only_if: Vec::new() };
-                    self.context.write(routes::VALUES_WRITE, path, &request).await
-                }
+            let sent = if self.is_reviewed {
+                self.context.write(routes::DRAFT, path, &DraftRequest { title: note, edits }).await
+            } else {
+                let request = WriteRequest { edits, note, only_if: Vec::new() };
+                self.context.write(routes::VALUES_WRITE, path, &request).await
             };
             let receipt = sent.map_err(|failure| self.explain(nth, failure))?.receipt;
             keys += batch.len();

@@ -37,11 +37,10 @@ impl Fetch {
     /// The client for the provider with this URL.
     pub(crate) fn new(issuer: &Url, policy: &Policy) -> Self {
         let here = issuer.scheme() == "http" && is_loopback(issuer);
-        let policy = match here {
-            true => {
-                policy.clone().allowing(["127.0.0.0/8", "::1"].map(|own| own.parse().expect("a network")))
-            }
-            false => policy.clone().naming(issuer),
+        let policy = if here {
+            policy.clone().allowing(["127.0.0.0/8", "::1"].map(|own| own.parse().expect("a network")))
+        } else {
+            policy.clone().naming(issuer)
         };
         let client = Client::new(policy, |builder| {
             let wait = PROVIDER_WAIT.into();
@@ -52,9 +51,10 @@ impl Fetch {
 
     /// Whether browsers may be redirected to a URL.
     pub(crate) fn may_send_to(&self, url: &Url) -> Result<(), FetchError> {
-        match url.scheme() == "https" || self.allows_loopback && is_loopback(url) {
-            true => Ok(()),
-            false => Err(FetchError(format!("browsers are not redirected to {url}: logins need TLS"))),
+        if url.scheme() == "https" || self.allows_loopback && is_loopback(url) {
+            Ok(())
+        } else {
+            Err(FetchError(format!("browsers are not redirected to {url}: logins need TLS")))
         }
     }
 
