@@ -1,27 +1,28 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that the demo and the tests drive, if any is missing, and checks the
-# Rust toolchain. Says what it does; asks nothing.
+# Installs the packages that the tests drive (with the argument `demo`: only those of the demo), if any is missing, and
+# checks the Rust toolchain. Says what it does; asks nothing.
 set -euo pipefail
 
-packages=(runc conmon tini docker-registry skopeo umoci busybox-static wrk nftables iproute2 prometheus \
-    etcd-server chromium chromium-driver python3-venv python3-yaml python3-dotenv curl openssl faketime logrotate \
-    e2fsprogs redis-server postgresql-15 mosquitto postfix rsyslog podman dnsmasq-base pebble haproxy nghttp2-client python3-grpcio
-    python3-websockets wireguard-go wireguard-tools btrfs-progs restic sqlite3 mariadb-server-core mariadb-client-core
-    iperf3 sockperf)
+purpose=${1:-tests}
+packages=(runc conmon tini docker-registry skopeo umoci busybox-static nftables iproute2 e2fsprogs btrfs-progs postgresql
+    redis-server pebble wireguard-go wireguard-tools)
+if [ "$purpose" != demo ]; then
+    packages+=(wrk prometheus etcd-server chromium chromium-driver python3-venv python3-yaml python3-dotenv curl openssl
+        faketime logrotate mosquitto postfix rsyslog podman dnsmasq-base haproxy nghttp2-client python3-grpcio
+        python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3 sockperf)
+    # Fetches what the browser tests judge pages with and log in at; any npm will do.
+    command -v npm >/dev/null || packages+=(npm)
+    # Streams are read through it; any build will do, and two of them do not go together.
+    [ -x /usr/sbin/nginx ] || packages+=(nginx-light)
+fi
 # Of these only the programs are wanted: docker-registry, etcd, nginx, haproxy and rsyslog are started by tests on free ports, the
 # servers run in images, and of prometheus promtool alone is used.
-services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql-15 mosquitto postfix rsyslog haproxy)
+services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql mosquitto postfix rsyslog haproxy)
 
 if ! command -v dpkg-query >/dev/null; then
     echo "setup: this is not Debian or Ubuntu; install these yourself: ${packages[*]}" >&2
     exit 1
 fi
-
-# Fetches what the browser tests judge pages with and log in at; any npm will do.
-command -v npm >/dev/null || packages+=(npm)
-
-# Streams are read through it; any build will do, and two of them do not go together.
-[ -x /usr/sbin/nginx ] || packages+=(nginx-light)
 
 missing=()
 for package in "${packages[@]}"; do
@@ -38,14 +39,14 @@ if [ ${#missing[@]} -gt 0 ]; then
         }
         root=(sudo)
     fi
-    echo "setup: installing ${missing[*]}" >&2
+    echo "setup: installing for the $purpose: ${missing[*]}" >&2
     "${root[@]}" apt-get update -q >&2
     # Services that come with it now stay off, from the first moment; those that were there before are left
     # as they are.
     fresh=()
     for package in "${services[@]}"; do
         # Each is called as its package, without what follows the name of some of them there.
-        service=${package%-server} service=${service%-15}
+        service=${package%-server}
         [[ " ${missing[*]} " = *" $package "* ]] && fresh+=("${service%-light}")
     done
     [ ${#fresh[@]} -eq 0 ] || "${root[@]}" systemctl mask --runtime "${fresh[@]}" >/dev/null 2>&1 || true
@@ -71,6 +72,13 @@ found=$(rustc --version | cut -d' ' -f2)
 if [ "$(printf '%s\n%s\n' "$wanted" "$found" | sort -V | head -n1)" != "$wanted" ]; then
     echo "setup: Rust $wanted or newer is needed, this is $found; run: rustup update stable" >&2
     exit 1
+fi
+
+[ "$purpose" != demo ] || exit 0
+
+if ! PATH=$PATH:target/tools/bin command -v cargo-nextest >/dev/null; then
+    echo "setup: building cargo-nextest, which runs the tests, into target/tools" >&2
+    cargo install --locked --quiet --root target/tools cargo-nextest@0.9.143
 fi
 
 # What the browser tests judge pages with. Not in the repository: 550 kB that others keep.

@@ -1,6 +1,9 @@
 //! Images of real programs, made from Debian packages installed on this machine and their dependencies.
 
-use crate::{Failure, Outcome, image::run};
+use crate::{
+    Failure, Outcome,
+    image::{cached, libraries, run},
+};
 use std::{
     collections::BTreeSet,
     fmt::Write as _,
@@ -43,7 +46,9 @@ impl Debian<'_> {
     /// # Errors
     /// A package is not installed, or a tool fails.
     pub fn build(&self, folder: &Path, tag: &str) -> Outcome {
-        assemble(folder, tag, self.files, self.config, |root| self.copy(root))
+        cached(folder, tag, &format!("{self:?}"), |folder, tag| {
+            assemble(folder, tag, self.files, self.config, |root| self.copy(root))
+        })
     }
 
     /// Copies the files of all packages, with owners and modes.
@@ -133,16 +138,18 @@ impl Programs<'_> {
     /// # Errors
     /// A file is missing, or a tool fails.
     pub fn build(&self, folder: &Path, tag: &str) -> Outcome {
-        assemble(folder, tag, self.files, self.config, |root| {
-            let linked = run(Command::new("ldd").args(self.programs))?;
-            let is_library = |word: &&str| word.starts_with('/') && !word.ends_with(':');
-            let mut paths: BTreeSet<&str> = linked.split_whitespace().filter(is_library).collect();
-            paths.extend(self.programs.iter().chain(self.data).chain(&["/bin/busybox"]));
-            let script = "root=$1; shift; mkdir \"$root/etc\"
+        cached(folder, tag, &format!("{self:?}"), |folder, tag| {
+            assemble(folder, tag, self.files, self.config, |root| self.copy(root))
+        })
+    }
+
+    fn copy(&self, root: &Path) -> Outcome {
+        let mut paths = libraries(self.programs)?;
+        paths.extend(self.programs.iter().chain(self.data).chain(&["/bin/busybox"]).map(ToString::to_string));
+        let script = "root=$1; shift; mkdir \"$root/etc\"
                 for path; do mkdir -p \"$root${path%/*}\"; cp -RL \"$path\" \"$root$path\"; done
                 chmod -R a+rX \"$root\"; chroot \"$root\" /bin/busybox --install -s /bin";
-            run(Command::new("sh").args(["-ec", script, "copy"]).arg(root).args(paths)).map(drop)
-        })
+        run(Command::new("sh").args(["-ec", script, "copy"]).arg(root).args(paths)).map(drop)
     }
 }
 

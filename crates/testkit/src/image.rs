@@ -1,7 +1,7 @@
 //! Builds OCI images of the demo app with `umoci`.
 
 use crate::{Authority, Failure, Outcome};
-use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
+use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 /// Runs a program and returns its output.
 ///
@@ -40,7 +40,6 @@ pub struct Recipe<'a> {
 /// # Errors
 /// `umoci` is missing or fails.
 pub fn build(folder: &Path, authority: &Authority, hosts: &[&str], recipes: &[Recipe<'_>]) -> Outcome {
-    let app = crate::demo_app();
     let layout = folder.display().to_string();
     let staging = folder.with_extension("staging");
     let settings = staging.join("etc-demo");
@@ -48,11 +47,8 @@ pub fn build(folder: &Path, authority: &Authority, hosts: &[&str], recipes: &[Re
     // The user in the image must be able to read the files.
     readable(&settings, 0o755)?;
     authority.write_leaf(hosts, &settings)?;
-    umoci(&["init", "--layout", &layout])?;
+    cached(folder, "base", "demo-app", build_base)?;
     let base = format!("{layout}:base");
-    umoci(&["new", "--image", &base])?;
-    umoci(&["insert", "--image", &base, &app.display().to_string(), "/demo-app"])?;
-    umoci(&["config", "--image", &base, "--config.cmd", "/demo-app", "--config.user", "1000:1000"])?;
     for recipe in recipes {
         let broken = match recipe.behaviour {
             Behaviour::Healthy => None,
@@ -76,6 +72,55 @@ pub fn build(folder: &Path, authority: &Authority, hosts: &[&str], recipes: &[Re
         umoci(&["insert", "--image", &format!("{layout}:{tag}"), &source, "/etc/demo"])?;
     }
     fs::remove_dir_all(&staging).map_err(|error| Failure::new("remove the image's folder", error))
+}
+
+/// The image that all versions share: the app and its libraries.
+fn build_base(folder: &Path, tag: &str) -> Outcome {
+    let (app, root) = (crate::demo_app().display().to_string(), folder.with_extension("root"));
+    let script = "root=$1 app=$2; shift 2; mkdir \"$root\"; cp \"$app\" \"$root/demo-app\"
+        cp -L --parents \"$@\" \"$root\"; chmod -R a+rX \"$root\"";
+    run(Command::new("sh").args(["-ec", script, "copy"]).arg(&root).arg(&app).args(libraries(&[&app])?))?;
+    let layout = folder.display().to_string();
+    let image = format!("{layout}:{tag}");
+    umoci(&["init", "--layout", &layout])?;
+    umoci(&["new", "--image", &image])?;
+    umoci(&["insert", "--image", &image, &root.display().to_string(), "/"])?;
+    umoci(&["config", "--image", &image, "--config.cmd", "/demo-app", "--config.user", "1000:1000"])?;
+    fs::remove_dir_all(&root).map_err(|error| Failure::new("remove the image's files", error))
+}
+
+/// The paths of the shared libraries that these programs load.
+pub(crate) fn libraries(programs: &[&str]) -> Outcome<BTreeSet<String>> {
+    let linked = run(Command::new("ldd").args(programs))?;
+    let is_library = |word: &&str| word.starts_with('/') && !word.ends_with(':');
+    Ok(linked.split_whitespace().filter(is_library).map(str::to_owned).collect())
+}
+
+/// Adds the image that `build` makes to the layout in `folder`. With `HOLDFAST_TEST_IMAGES`, a directory that all tests of
+/// a run share, only the first test with this `description` builds it.
+pub(crate) fn cached(
+    folder: &Path,
+    tag: &str,
+    description: &str,
+    build: impl FnOnce(&Path, &str) -> Outcome,
+) -> Outcome {
+    let Some(cache) = std::env::var_os("HOLDFAST_TEST_IMAGES") else { return build(folder, tag) };
+    let failed = |error| Failure::new("use the cache of images", error);
+    let dir = Path::new(&cache).join(crate::oci::digest(description.as_bytes()).hex());
+    fs::create_dir_all(&dir).map_err(failed)?;
+    let lock = fs::File::open(&dir).map_err(failed)?;
+    lock.lock().map_err(failed)?;
+    let layout = dir.join("layout");
+    if !layout.exists() {
+        // A test can be killed while it builds.
+        let unfinished = tempfile::tempdir_in(&dir).map_err(failed)?;
+        build(&unfinished.path().join("layout"), "image")?;
+        fs::rename(unfinished.path().join("layout"), &layout).map_err(failed)?;
+    }
+    drop(lock);
+    folder.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
+    let (from, to) = (format!("oci:{}:image", layout.display()), format!("oci:{}:{tag}", folder.display()));
+    run(Command::new("skopeo").args(["copy", "--quiet", "--insecure-policy", &from, &to])).map(drop)
 }
 
 fn readable(path: &Path, mode: u32) -> Outcome {

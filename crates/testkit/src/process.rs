@@ -11,8 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The pause between checks.
-const LOOK: Duration = Duration::from_millis(10);
+/// The shortest and the longest pause between checks.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
@@ -31,6 +32,7 @@ pub fn interrupt_on_signals() {
 pub fn wait_for<T>(what: &str, within: Duration, mut fact: impl FnMut() -> Option<T>) -> Outcome<T> {
     let start = Instant::now();
     loop {
+        let check = Instant::now();
         if let Some(found) = fact() {
             return Ok(found);
         }
@@ -43,7 +45,8 @@ pub fn wait_for<T>(what: &str, within: Duration, mut fact: impl FnMut() -> Optio
                 within.as_secs_f32()
             )));
         }
-        sleep(LOOK);
+        // Many checks start a program. Without a longer pause, each waiting test would use a whole core.
+        sleep((check.elapsed() * 3).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
@@ -208,7 +211,7 @@ impl Process {
                 let (name, words) = (&self.name, self.last_words());
                 return Err(Failure(format!("{name} {how}, waiting for {what}; its log ends:\n{words}")));
             }
-            sleep(LOOK);
+            sleep(PAUSE_MIN);
         }
     }
 }

@@ -88,6 +88,23 @@ fn names_say_something() {
 }
 
 #[test]
+fn every_integration_test_is_in_the_one_executable() {
+    let code = rust();
+    let mut offenders = Vec::new();
+    for source in &code {
+        let Some((package, file)) = source.path.split_once("/tests/") else { continue };
+        let Some(main) = code.iter().find(|main| main.path == format!("{package}/tests/main.rs")) else {
+            continue;
+        };
+        let module = file.split(['/', '.']).next().unwrap_or_default();
+        if module != "main" && !main.text.contains(&format!("mod {module};")) {
+            offenders.push(source.path.clone());
+        }
+    }
+    none(&offenders, "these never run; add a `mod` line to tests/main.rs");
+}
+
+#[test]
 fn nothing_is_left_over() {
     let mut offenders = Vec::new();
     for source in sources(&[".rs", ".md", ".toml", ".sh"]).expect("readable sources") {

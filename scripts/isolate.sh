@@ -1,0 +1,16 @@
+#!/bin/sh
+# Runs one test, as root, with its own network, process ids, /run and temporary directory. So tests can run side by
+# side, and no process, mount or firewall rule outlives its test. HOLDFAST_TEST_KEEP=1 keeps the temporary directory.
+set -eu
+if [ $$ -eq 1 ]; then
+    ip link set lo up
+    mount -t tmpfs -o mode=755 run /run
+    # The kernel shares the CPU among sessions, so a test with many busy processes does not starve another's leader.
+    exec setsid tini -g -- "$@"
+fi
+# A short path, because that of a socket has at most 107 bytes.
+TMPDIR=$(mktemp -d /tmp/hfXXXX)
+export TMPDIR
+chmod 1777 "$TMPDIR"
+[ -n "${HOLDFAST_TEST_KEEP:-}" ] || trap 'rm -rf "$TMPDIR"' EXIT
+unshare --net --mount-proc --pid --fork --kill-child "$0" "$@"

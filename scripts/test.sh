@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Checks the format, builds and lints everything, runs the tests, and prints the slowest ones.
+#
+#   scripts/test.sh all [FILTER…]       every test, each in namespaces of its own; uses sudo unless you are root
+#   scripts/test.sh no-root [FILTER…]   the tests that need no root
+#
+# Further arguments go to `cargo nextest run`.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+profile=${1:?usage: scripts/test.sh all|no-root [FILTER…]}
+shift
+export PATH=$PATH:$PWD/target/tools/bin RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/clippy-and-compile.sh
+
+cargo fmt --all --check
+cargo build --workspace --all-targets --profile test
+
+root=
+if [ "$profile" = all ]; then
+    [ "$(id -u)" -eq 0 ] || root="sudo -E"
+    host=$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)
+    export "CARGO_TARGET_${host}_RUNNER=$root $PWD/scripts/isolate.sh"
+    HOLDFAST_TEST_IMAGES=$(mktemp -d)
+    export HOLDFAST_TEST_IMAGES
+    trap '$root rm -rf "$HOLDFAST_TEST_IMAGES"' EXIT
+fi
+
+report=target/nextest/$profile/junit.xml
+rm -f "$report"
+status=0
+# Tests wait a part of their time, so there is one more of them than cores.
+cargo nextest run --workspace --profile "$profile" --test-threads "${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}" "$@" || status=$?
+if [ -f "$report" ]; then
+    echo "The slowest tests, in seconds (all are in $report):"
+    sed -n 's/.*<testcase name="\([^"]*\)" classname="\([^":]*\).* time="\([0-9.]*\)".*/\3 \2 \1/p' "$report" |
+        sort -rn | awk 'NR <= 20 { printf "%7.1f  %s %s\n", $1, $2, $3 }'
+fi
+exit $status
