@@ -27,7 +27,7 @@ mod debian;
 pub use debian::{Debian, Programs};
 
 mod databases;
-pub use databases::{Database, Numbers, Session, now_ms};
+pub use databases::{Database, Numbers, Session, now_ms, postgres_version};
 
 mod disk;
 pub use disk::Disk;

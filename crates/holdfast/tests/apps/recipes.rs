@@ -17,7 +17,7 @@ pub struct Recipe {
 /// Makes the cluster at the first start, then runs the server as its own user: what the usual images do.
 const POSTGRES: &str = r#"#!/bin/sh
 set -e
-export PGDATA=/var/lib/postgresql/data PATH="$PATH:/usr/lib/postgresql/15/bin"
+export PGDATA=/var/lib/postgresql/data PATH="$PATH:$(echo /usr/lib/postgresql/*/bin)"
 as="setpriv --reuid postgres --regid postgres --init-groups"
 mkdir -p "$PGDATA" /run/postgresql
 chown postgres:postgres "$PGDATA" /run/postgresql
@@ -94,7 +94,7 @@ const fn with(
 pub const RECIPES: &[Recipe] = &[
     with(
         "postgres",
-        &["postgresql-15", "util-linux"],
+        &["postgresql", "util-linux"],
         &[("/entry.sh", POSTGRES, 0o755)],
         &["--config.entrypoint", "/entry.sh", "--config.cmd", "postgres", "--config.stopsignal", "SIGINT"],
         SSL_REQUEST,

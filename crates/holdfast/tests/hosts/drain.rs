@@ -22,7 +22,7 @@ while (1) {
     my $sql = $path eq '/create' ? 'create table if not exists visits (id serial)'
         : 'insert into visits default values returning id';
     my $to = 'host=db.orders.internal user=postgres connect_timeout=5';
-    my $row = `/usr/lib/postgresql/15/bin/psql -XAtqc '$sql' '$to' 2>&1`;
+    my $row = `/usr/lib/postgresql/*/bin/psql -XAtqc '$sql' '$to' 2>&1`;
     my ($status, $body) = $? ? (502, $row) : (200, "version=v1 host=$ENV{HOSTNAME} row=$row");
     print $client "HTTP/1.1 $status \r\ncontent-length: ", length $body, "\r\nconnection: close\r\n\r\n$body";
     exit;

@@ -2,7 +2,7 @@
 //! fails when data is missing from it.
 
 use crate::volumes::scene::{Scene, assert_refused};
-use holdfast_testkit::{Outcome, Programs};
+use holdfast_testkit::{Outcome, Programs, postgres_version};
 use std::{fs, path::Path};
 
 /// An image in the manner of the official ones, and what happens to its data.
@@ -23,22 +23,22 @@ const POSTGRES: Recipe = Recipe {
     title: "PostgreSQL",
     programs: &[
         "/usr/bin/setpriv",
-        "/usr/lib/postgresql/15/bin/initdb",
-        "/usr/lib/postgresql/15/bin/pg_ctl",
-        "/usr/lib/postgresql/15/bin/pg_dump",
-        "/usr/lib/postgresql/15/bin/pg_dumpall",
-        "/usr/lib/postgresql/15/bin/postgres",
-        "/usr/lib/postgresql/15/bin/psql",
+        "/usr/lib/postgresql/PG_MAJOR/bin/initdb",
+        "/usr/lib/postgresql/PG_MAJOR/bin/pg_ctl",
+        "/usr/lib/postgresql/PG_MAJOR/bin/pg_dump",
+        "/usr/lib/postgresql/PG_MAJOR/bin/pg_dumpall",
+        "/usr/lib/postgresql/PG_MAJOR/bin/postgres",
+        "/usr/lib/postgresql/PG_MAJOR/bin/psql",
     ],
     data: &[
-        "/usr/share/postgresql/15",
-        "/usr/lib/postgresql/15/lib/plpgsql.so",
-        "/usr/lib/postgresql/15/lib/dict_snowball.so",
+        "/usr/share/postgresql/PG_MAJOR",
+        "/usr/lib/postgresql/PG_MAJOR/lib/plpgsql.so",
+        "/usr/lib/postgresql/PG_MAJOR/lib/dict_snowball.so",
         "/usr/share/zoneinfo/Etc",
     ],
     config: &[
         "--config.env=PGDATA=/var/lib/postgresql/data",
-        "--config.env=PATH=/usr/lib/postgresql/15/bin:/usr/bin",
+        "--config.env=PATH=/usr/lib/postgresql/PG_MAJOR/bin:/usr/bin",
         "--config.env=PGHOST=/tmp",
     ],
     start: r#"as="/usr/bin/setpriv --reuid=postgres --regid=postgres --clear-groups"
@@ -138,8 +138,12 @@ fn proves_good_data_only(scene: &Scene, recipe: &Recipe) -> Outcome {
         ("/etc/group", "root:x:0:\npostgres:x:70:\nmysql:x:71:\n", 0o644),
         ("/etc/mysql/my.cnf", MY_CNF, 0o644),
     ];
-    Programs { programs: recipe.programs, data: recipe.data, files: &files, config: recipe.config }
-        .build(&layout, &app)?;
+    let version = postgres_version()?.to_string();
+    let lists = [recipe.programs, recipe.data, recipe.config]
+        .map(|list| list.iter().map(|item| item.replace("PG_MAJOR", &version)).collect::<Vec<_>>());
+    let [programs, data, config] =
+        lists.each_ref().map(|list| list.iter().map(String::as_str).collect::<Vec<_>>());
+    Programs { programs: &programs, data: &data, files: &files, config: &config }.build(&layout, &app)?;
     let deploy = |script| scene.hosts.apply(&manifest(recipe, &app, &layout, script), &[])?.executed();
     deploy(recipe.start).inspect_err(|_| eprintln!("{}", scene.report(&app)))?;
     let good = scene.proven_backup(&app)?;

@@ -6,11 +6,16 @@ pub use numbers::{Numbers, now_ms};
 mod session;
 pub use session::Session;
 
-use crate::{Outcome, Programs};
-use std::path::Path;
+use crate::{Failure, Outcome, Programs};
+use std::{fs, path::Path};
 
-/// The programs of PostgreSQL.
-const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
+/// The newest major version of the PostgreSQL server that is installed.
+pub fn postgres_version() -> Outcome<u32> {
+    let entries = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let servers = entries.filter(|entry| entry.path().join("bin/postgres").exists());
+    let newest = servers.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).max();
+    newest.ok_or_else(|| Failure("PostgreSQL is not installed; run: make setup".into()))
+}
 
 // Each script creates its database at the first start. Logs and caches are small, so that small volumes do.
 
@@ -49,7 +54,7 @@ exec nc -ll -p 5000 -e sqlite3 -batch -bail -cmd '.timeout 10000' -cmd 'pragma s
 /// A database. Its app has its name, the process `db`, and the volume `data`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Database {
-    /// PostgreSQL 15.
+    /// PostgreSQL, in the installed version.
     Postgres,
     /// MariaDB with InnoDB.
     Mariadb,
@@ -92,18 +97,18 @@ impl Database {
 
     /// Adds its image to an OCI layout.
     pub fn build(self, layout: &Path) -> Outcome {
-        let postgres =
-            ["postgres", "initdb", "psql", "pg_controldata"].map(|at| format!("{POSTGRES_BIN}/{at}"));
-        let postgres_path = format!("PATH={POSTGRES_BIN}:/usr/bin");
+        let version = if self == Self::Postgres { postgres_version()? } else { 0 };
+        let (home, share) =
+            (format!("/usr/lib/postgresql/{version}"), format!("/usr/share/postgresql/{version}"));
+        let modules = ["plpgsql", "dict_snowball"].map(|name| format!("{home}/lib/{name}.so"));
+        let postgres_data =
+            [share.as_str(), modules[0].as_str(), modules[1].as_str(), "/usr/share/zoneinfo/Etc"];
+        let postgres = ["postgres", "initdb", "psql", "pg_controldata"].map(|at| format!("{home}/bin/{at}"));
+        let postgres_path = format!("PATH={home}/bin:/usr/bin");
         let (programs, data, script, config): (Vec<&str>, &[&str], _, &[&str]) = match self {
             Self::Postgres => (
                 postgres.iter().map(String::as_str).collect(),
-                &[
-                    "/usr/share/postgresql/15",
-                    "/usr/lib/postgresql/15/lib/plpgsql.so",
-                    "/usr/lib/postgresql/15/lib/dict_snowball.so",
-                    "/usr/share/zoneinfo/Etc",
-                ],
+                postgres_data.as_slice(),
                 POSTGRES,
                 &[
                     "--config.user=postgres",

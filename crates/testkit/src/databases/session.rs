@@ -1,6 +1,6 @@
 //! A connection to a database, through its own command line client.
 
-use super::{Database, POSTGRES_BIN};
+use super::{Database, postgres_version};
 use crate::{Failure, Outcome, net::Host};
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -26,7 +26,7 @@ impl Session {
         let (address, port) = (host.address().to_string(), database.route().to_string());
         let (program, arguments): (_, &[&str]) = match database {
             Database::Postgres => (
-                &*format!("{POSTGRES_BIN}/psql"),
+                &*format!("/usr/lib/postgresql/{}/bin/psql", postgres_version()?),
                 &["-XqAt", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-h", &address, "-p", &port],
             ),
             Database::Mariadb => (
