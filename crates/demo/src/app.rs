@@ -1,6 +1,6 @@
 //! The demo app: a small web server that can fail on request.
 //!
-//! It uses HTTP on port 8080 and TLS on port 8443. It is linked statically, so the image contains only this file and
+//! It uses HTTP on port 8080 and TLS on port 8443. The image contains only this file, its libraries and
 //! `/etc/demo` (version, certificate, key). It stops without failed requests:
 //!
 //! - after SIGTERM it accepts no more connections, but answers all requests on open ones;

@@ -2,7 +2,7 @@
 
 use crate::{
     scenario::{indent, neighbours, say},
-    summary::Summary,
+    summary::{BOOT_WAIT_S, START_S, Summary},
 };
 use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, image, net::Way};
 use std::{
@@ -224,8 +224,8 @@ impl Scenario {
         }
         self.site.wait_answering(ASKS)?;
         let tally = self.site.take()?;
-        let why = "the hosts were off; every failure of this phase is allowed";
-        self.summary.add("power cut of all hosts", &tally, tally.failed, why.to_owned());
+        let why = "h2 and h1 wait for a server and start their instances, then h0 does";
+        self.summary.add_outage("power cut of all hosts", &tally, 2 * (BOOT_WAIT_S + START_S), why);
         sleep(HOLD);
         self.summary.add_views(&self.site.hosts.json(&["views", "rebuild"])?);
         self.record("after the power cut; views rebuilt", "the same instances run as before")

@@ -5,7 +5,7 @@ mod configuration;
 mod https;
 pub mod neighbours;
 
-use crate::summary::{ENOUGH, Summary};
+use crate::summary::{ENOUGH, START_S, Summary};
 use configuration::Given;
 use holdfast_testkit::{
     Authority, CLOSED_FIRST, Failure, Load, Manifest, Metrics, OPEN, Outcome, Platform, Registry, Role,
@@ -300,8 +300,8 @@ impl Scenario {
         );
         self.load()?.settle()?;
         let tally = self.load()?.take();
-        let why = "the host was off: nothing listens until the edge is back; every failure of this phase is allowed";
-        self.summary.add("power cut", &tally, tally.failed, why.to_owned());
+        let why = "agent and edge start, then the instances; a single host waits for no server";
+        self.summary.add_outage("power cut", &tally, 2 * START_S, why);
         wait_for("both instances to run", SOON, || (self.instances().len() == 2).then_some(()))?;
         self.all_have_what_was_given()?;
         println!("   both have their secret and the last configuration, and no server is there to ask");

@@ -2,13 +2,29 @@
 
 use holdfast_testkit::{Failure, Outcome, Tally};
 use serde::Serialize;
-use std::{fs, path::Path, time::Duration};
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 /// The minimum number of requests of a complete run.
 pub const ENOUGH: u64 = 50_000;
 
 /// The same with several hosts, whose load is lighter.
 const ENOUGH_WITH_HOSTS: u64 = 10_000;
+
+/// Seconds to start an instance and route to it. An idle machine needs less than one; the rest is for a busy one.
+pub const START_S: u64 = 10;
+
+/// Seconds for which a host of a cluster waits for its plan after a boot.
+pub const BOOT_WAIT_S: u64 = 10;
+
+/// What a phase is judged by.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum Limit {
+    /// The number of failed requests.
+    Failures { allowed: u64 },
+    /// The length of the outage.
+    Outage { outage_s: f64, allowed_s: u64 },
+}
 
 /// The results of one phase.
 #[derive(Debug, Serialize)]
@@ -19,16 +35,30 @@ pub struct Phase {
     pub requests: u64,
     /// The number of failed requests.
     pub failed: u64,
-    /// The maximum number of failed requests.
-    pub allowed: u64,
+    /// The maximum number of failed requests, or length of the outage.
+    #[serde(flatten)]
+    pub limit: Limit,
     /// The reason for this maximum, and what was observed.
     pub why: String,
 }
 
 impl Phase {
-    /// Whether there were not more failures than allowed.
+    /// Whether the phase stayed within its limit.
     pub fn kept(&self) -> bool {
-        self.failed <= self.allowed
+        match self.limit {
+            Limit::Failures { allowed } => self.failed <= allowed,
+            Limit::Outage { outage_s, allowed_s } => outage_s <= allowed_s as f64,
+        }
+    }
+
+    fn result(&self) -> String {
+        let failed = self.failed;
+        match self.limit {
+            Limit::Failures { allowed } => format!("{failed} failed, {allowed} allowed"),
+            Limit::Outage { outage_s, allowed_s } => {
+                format!("{failed} failed, outage {outage_s:.1} s, {allowed_s} s allowed")
+            }
+        }
     }
 }
 
@@ -63,20 +93,32 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Adds a phase and prints it.
+    /// Adds a phase in which `allowed` requests may fail, and prints it.
     pub fn add(&mut self, name: &str, tally: &Tally, allowed: u64, why: String) {
+        self.push(name, tally, Limit::Failures { allowed }, why);
+    }
+
+    /// Adds a phase whose outage may last `allowed_s` seconds, and prints it.
+    pub fn add_outage(&mut self, name: &str, tally: &Tally, allowed_s: u64, why: &str) {
+        println!("   the outage may last {allowed_s} s: {why}");
+        let outage_s = tally.outage().as_millis() as f64 / 1000.0;
+        self.push(name, tally, Limit::Outage { outage_s, allowed_s }, why.to_owned());
+    }
+
+    fn push(&mut self, name: &str, tally: &Tally, limit: Limit, why: String) {
         let phase =
-            Phase { name: name.to_owned(), requests: tally.requests, failed: tally.failed, allowed, why };
+            Phase { name: name.to_owned(), requests: tally.requests, failed: tally.failed, limit, why };
         let verdict = if phase.kept() { "kept" } else { "BROKEN" };
-        println!(
-            "   {} requests, {} failed, {} allowed: {verdict}; slowest {} ms",
-            phase.requests,
-            phase.failed,
-            phase.allowed,
-            tally.slowest.as_millis()
-        );
+        let slowest = tally.slowest.as_millis();
+        println!("   {} requests, {}: {verdict}; slowest {slowest} ms", phase.requests, phase.result());
+        let mut kinds = BTreeMap::<&str, u64>::new();
         for (reason, count) in &tally.reasons {
-            println!("     {count} × {reason}");
+            // A reason ends with its cause. The client and the context matter only in a broken phase.
+            let cause = reason.trim_end_matches([':', ' ']).rsplit(": ").next().unwrap_or_default().trim();
+            *kinds.entry(if phase.kept() { cause } else { reason.as_str() }).or_default() += count;
+        }
+        for (kind, count) in kinds {
+            println!("     {count} × {kind}");
         }
         self.phases.push(phase);
     }
@@ -114,7 +156,7 @@ impl Summary {
             .phases
             .iter()
             .filter(|phase| !phase.kept())
-            .map(|phase| format!("{}: {} failed, {} allowed", phase.name, phase.failed, phase.allowed))
+            .map(|phase| format!("{}: {}", phase.name, phase.result()))
             .collect();
         let enough = if self.join_ms.is_some() { ENOUGH_WITH_HOSTS } else { ENOUGH };
         if self.requests() < enough {
@@ -133,12 +175,18 @@ impl Summary {
     }
 
     fn print(&self, total: Duration) {
-        println!("\n{:<44} {:>9} {:>7} {:>8}", "phase", "requests", "failed", "allowed");
+        println!("\n{:<44} {:>9} {:>7} {:>8} {:>8}", "phase", "requests", "failed", "outage", "allowed");
         for phase in &self.phases {
             let mark = if phase.kept() { "" } else { "  BROKEN" };
+            let (outage, allowed) = match phase.limit {
+                Limit::Failures { allowed } => (String::new(), allowed.to_string()),
+                Limit::Outage { outage_s, allowed_s } => {
+                    (format!("{outage_s:.1} s"), format!("{allowed_s} s"))
+                }
+            };
             println!(
-                "{:<44} {:>9} {:>7} {:>8}{mark}",
-                phase.name, phase.requests, phase.failed, phase.allowed
+                "{:<44} {:>9} {:>7} {outage:>8} {allowed:>8}{mark}",
+                phase.name, phase.requests, phase.failed
             );
         }
         println!("{:<44} {:>9}", "all", self.requests());
@@ -159,5 +207,23 @@ impl Summary {
         }
         println!("rebuilt views equal                          {}", self.fingerprints_equal);
         println!("total                                        {:.1} s", total.as_secs_f64());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Instant;
+
+    #[test]
+    fn too_long_outage_is_a_complaint() {
+        let start = Instant::now();
+        let outage_end = Some(start + Duration::from_secs(11));
+        let tally =
+            Tally { requests: ENOUGH, failed: 1, failed_at: vec![start], outage_end, ..Tally::default() };
+        let mut summary = Summary { fingerprints_equal: true, ..Summary::default() };
+        summary.add_outage("within", &tally, 11, "a test");
+        summary.add_outage("too long", &tally, 10, "a test");
+        assert_eq!(summary.complaints(), ["too long: 1 failed, outage 11.0 s, 10 s allowed"]);
     }
 }

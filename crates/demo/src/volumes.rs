@@ -2,7 +2,7 @@
 
 use crate::{
     scenario::{indent, say},
-    summary::Summary,
+    summary::{BOOT_WAIT_S, START_S, Summary},
 };
 use holdfast_testkit::{Database, Failure, Numbers, Outcome, Traffic, VolumeSite, net::Way};
 use std::path::Path;
@@ -11,6 +11,10 @@ const DATABASE: Database = Database::Postgres;
 const APP: &str = DATABASE.name();
 /// Numbers that are written after each change, before the check.
 const AFTERWARDS: usize = 100;
+/// The node lease that [`VolumeSite`] sets, in seconds.
+const LEASE_S: u64 = 6;
+/// Seconds to explain, confirm and restore a backup.
+const RESTORE_S: u64 = 20;
 
 struct Chapter<'a> {
     numbers: Numbers,
@@ -54,11 +58,10 @@ impl Chapter<'_> {
         Ok(())
     }
 
-    /// Ends a phase in which the database was away.
-    fn record_outage(&mut self, name: &str, why: &str) -> Outcome {
+    /// Ends a phase in which the database may be away for `allowed_s` seconds.
+    fn record_outage(&mut self, name: &str, allowed_s: u64, why: &str) -> Outcome {
         self.check()?;
-        let tally = self.numbers.take();
-        self.summary.add(name, &tally, tally.failed, format!("{why}; writes may fail, but not get lost"));
+        self.summary.add_outage(name, &self.numbers.take(), allowed_s, why);
         Ok(())
     }
 
@@ -79,21 +82,29 @@ impl Chapter<'_> {
         let gap = self.site.gap_ms(APP)?;
         println!("   the gap was {gap} ms");
         self.summary.handover_ms = Some(gap);
-        self.record_outage("volume: redeploy", "one writer at a time")?;
+        self.record_outage(
+            "volume: redeploy",
+            START_S,
+            "the new instance starts when the old one has stopped",
+        )?;
         self.runs_on(1)
     }
 
     fn kill(&mut self) -> Outcome {
         say("SIGKILL of all processes of PostgreSQL");
         self.site.kill(APP)?;
-        self.record_outage("volume: SIGKILL", "it is restarted")
+        self.record_outage("volume: SIGKILL", START_S, "PostgreSQL restarts and recovers")
     }
 
     fn cut_power(&mut self) -> Outcome {
         say("power cut of h1: its disk loses all that was not synced; then it boots");
         self.site.hosts.kill(1)?;
         self.site.hosts.start(1)?;
-        self.record_outage("volume: power cut", "the host was off")
+        self.record_outage(
+            "volume: power cut",
+            BOOT_WAIT_S + START_S,
+            "h1 waits for its plan, then PostgreSQL starts",
+        )
     }
 
     fn back_up(&mut self) -> Outcome {
@@ -123,7 +134,8 @@ impl Chapter<'_> {
         let lost = self.numbers.check_restored(from, to)?;
         println!("   confirmed; {lost} numbers are lost, all from the time that the explanation named");
         self.summary.numbers_lost = Some(lost);
-        self.record_outage("volume: host lost, restored elsewhere", "until the restore was confirmed")?;
+        let why = "the lease expires, the backup is restored, then PostgreSQL starts";
+        self.record_outage("volume: host lost, restored elsewhere", LEASE_S + RESTORE_S + START_S, why)?;
         self.runs_on(0)?;
         Ok(old["id"].as_str().unwrap_or_default().to_owned())
     }

@@ -54,9 +54,17 @@ pub struct Tally {
     pub slowest: Duration,
     /// When each failed request began.
     pub failed_at: Vec<Instant>,
+    /// When the last failed request ended, or a client had reconnected after it.
+    pub outage_end: Option<Instant>,
 }
 
 impl Tally {
+    /// The time from the first failed request to the end of the outage, or the slowest request if that took longer.
+    pub fn outage(&self) -> Duration {
+        let span = self.failed_at.iter().min().zip(self.outage_end);
+        span.map_or(Duration::ZERO, |(start, end)| end.saturating_duration_since(*start)).max(self.slowest)
+    }
+
     /// The number of answers from an instance, whose host name ends as its id does.
     pub fn answers_from(&self, instance: &str) -> u64 {
         let id = instance.to_ascii_lowercase();
@@ -72,6 +80,7 @@ impl std::iter::Sum for Tally {
             all.requests += tally.requests;
             all.failed += tally.failed;
             all.slowest = all.slowest.max(tally.slowest);
+            all.outage_end = all.outage_end.max(tally.outage_end);
             all.failed_at.extend(tally.failed_at);
             let sums = [&mut all.reasons, &mut all.versions, &mut all.hosts];
             for (sum, counts) in sums.into_iter().zip([tally.reasons, tally.versions, tally.hosts]) {
@@ -296,6 +305,7 @@ impl Shared {
         };
         tally.failed += 1;
         tally.failed_at.push(start);
+        tally.outage_end = Some(Instant::now());
         *tally.reasons.entry(format!("{client}: {reason}")).or_default() += 1;
     }
 }

@@ -123,11 +123,15 @@ fn write(database: Database, shared: &Shared) {
     let mut session = None;
     for number in (1..).take_while(|_| !shared.is_stopped.load(SeqCst)) {
         let began = Instant::now();
+        let reconnects = session.is_none();
         let open = session.take().map_or_else(|| shared.open(database), Ok);
         let statement = format!("insert into numbers values ({number}, '{number:0>100}')");
         let written = open.and_then(|mut open| open.ask(&statement).map(|_| open));
         let mut tally = shared.tally.lock();
         tally.requests += 1;
+        if reconnects || written.is_err() {
+            tally.outage_end = Some(Instant::now());
+        }
         match written {
             Ok(open) => {
                 shared.acknowledged.lock().insert(number, now_ms());
