@@ -1,13 +1,22 @@
 #!/usr/bin/env bash
 # Runs every benchmark of the workspace, one after the other so that they do not disturb each other,
 # and prints what they wrote to target/bench/*.json. With an argument: only that package.
+# Measures the program of the Debian package, or HOLDFAST_PROGRAM=path.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 if [ "${1:-holdfast}" = holdfast ]; then
-    [ -n "${HOLDFAST_PROGRAM:-}" ] || HOLDFAST_PROGRAM=$(scripts/pgo.sh)
+    if [ -z "${HOLDFAST_PROGRAM:-}" ]; then
+        PROGRAM='' scripts/package.sh >&2
+        # Not target/release/holdfast: `cargo bench` replaces it with a build that has the features of the tests.
+        HOLDFAST_PROGRAM=target/package/holdfast
+    fi
     HOLDFAST_PROGRAM=$(realpath -e "$HOLDFAST_PROGRAM")
     export HOLDFAST_PROGRAM
+    measured="$HOLDFAST_PROGRAM ($("$HOLDFAST_PROGRAM" --version))"
+    echo "bench: measuring $measured" >&2
+    # Benchmarks look for it in the directory of their own profile.
+    cargo build --quiet --workspace --profile bench --bin demo-app
 fi
 
 mkdir -p target/bench
@@ -25,6 +34,7 @@ for manifest in crates/*/Cargo.toml; do
 done
 [ -n "$found" ] || { echo "bench: no package has a [[bench]]" >&2; exit 1; }
 
+[ -z "${measured:-}" ] || echo "program: $measured"
 for file in target/bench/*.json; do
     [ -e "$file" ] || { echo "bench: nothing was written to target/bench" >&2; exit 1; }
     echo

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the Debian package: package.sh [VERSION]. With PROGRAM=path it takes that program instead of building one.
-# FAST=yes compresses less. Prints where the package is.
+# FAST=yes compresses less. Prints where the package is. Leaves its program in target/package/holdfast.
 set -euo pipefail
 
 if ! command -v cargo-deb >/dev/null; then
