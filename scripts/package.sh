@@ -21,7 +21,7 @@ target/package/holdfast completion fish >target/package/holdfast.fish
 cat >target/package/changelog <<END
 holdfast (${1:-$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n1)}) stable; urgency=medium
 
-  * What changed is in the log of the repository.
+  * What changed is in CHANGELOG.md in the repository.
 
  -- The Holdfast authors <maintainers@holdfast.example>  $(date -R)
 END
