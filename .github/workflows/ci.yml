@@ -1,0 +1,50 @@
+# This workflow has not run yet. It has only been checked with actionlint.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  make:
+    name: make ${{ matrix.target }} (${{ matrix.arch }})
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test, demo, package]
+        arch: [amd64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
+    timeout-minutes: 120
+    # Debian 12: the tests use its packages, and a program built there also runs on later systems.
+    container:
+      image: rust:1-bookworm
+      # Tests and the demo create containers, control groups, namespaces and mounts.
+      options: --privileged --cgroupns=host --init
+      # Overlay mounts do not work on the container's own overlay file system.
+      volumes:
+        - /tmp
+        - /var/tmp
+    env:
+      CARGO_INCREMENTAL: "0"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy rustfmt
+        if: matrix.target == 'test'
+      - run: make ${{ matrix.target }}
+      - uses: actions/upload-artifact@v4
+        if: matrix.target == 'package'
+        with:
+          name: holdfast-${{ matrix.arch }}
+          path: target/debian/*.deb
+          if-no-files-found: error
