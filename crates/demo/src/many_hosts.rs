@@ -4,7 +4,7 @@ use crate::{
     scenario::{indent, neighbours, say},
     summary::{BOOT_WAIT_S, START_S, Summary},
 };
-use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, image, net::Way};
+use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, net::Way};
 use std::{
     path::Path,
     process::Command,

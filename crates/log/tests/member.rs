@@ -15,7 +15,7 @@ use holdfast_log::{
     },
 };
 use holdfast_rt::{Disk, DiskError, Fault, Operation, SimClock, SimDisk, ThreadSpawner};
-use holdfast_types::{DurationMs, Epoch, EventId, Index, NodeId, Term, Timestamp, limits};
+use holdfast_types::{DurationMs, Epoch, EventId, Index, NodeId, Term, Timestamp};
 use std::{
     path::Path,
     sync::{

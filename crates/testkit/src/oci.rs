@@ -23,7 +23,9 @@ pub fn digest(bytes: &[u8]) -> Digest {
 
 /// A layer, packed and unpacked.
 pub struct Layer {
+    /// The compressed archive.
     pub packed: Vec<u8>,
+    /// The digest of the uncompressed archive.
     pub diff_id: Digest,
 }
 
@@ -59,11 +61,13 @@ pub fn architecture() -> &'static str {
 
 /// A writable OCI layout.
 pub struct Layout {
+    /// Its directory.
     pub path: PathBuf,
     entries: Vec<Value>,
 }
 
 impl Layout {
+    /// Creates an empty layout.
     pub fn new(path: PathBuf) -> Self {
         fs::create_dir_all(path.join("blobs/sha256")).expect("made");
         fs::write(path.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).expect("written");
@@ -77,10 +81,12 @@ impl Layout {
         fs::write(self.path.join("index.json"), index.to_string()).expect("written");
     }
 
+    /// The file of a blob.
     pub fn blob_path(&self, digest: &Digest) -> PathBuf {
         self.path.join("blobs/sha256").join(digest.hex())
     }
 
+    /// Writes a blob and returns its digest.
     pub fn blob(&self, bytes: &[u8]) -> Digest {
         let digest = digest(bytes);
         fs::write(self.blob_path(&digest), bytes).expect("written");
@@ -92,6 +98,7 @@ impl Layout {
         self.image_for(tag, layers, architecture())
     }
 
+    /// As [`Layout::image`], for another architecture.
     pub fn image_for(&mut self, tag: &str, layers: &[Layer], architecture: &str) -> Digest {
         let diff_ids: Vec<&Digest> = layers.iter().map(|layer| &layer.diff_id).collect();
         let config = json!({
@@ -143,6 +150,7 @@ impl Layout {
         self.write_index();
     }
 
+    /// The reference of a tag.
     pub fn reference(&self, tag: &str) -> String {
         format!("oci:{}:{tag}", self.path.display())
     }
@@ -151,6 +159,7 @@ impl Layout {
 /// A real registry on loopback with its storage in a directory. Killed when dropped.
 pub struct Registry {
     process: Child,
+    /// Its port on loopback.
     pub port: u16,
 }
 
@@ -159,6 +168,7 @@ pub const USER: (&str, &str) = ("ci", "hunter2");
 const HTPASSWD: &str = "ci:$2y$05$abcdefghijklmnopqrstuuoXuKqgZXLiJqzfmMXDDhSFPIvxV7t8.\n";
 
 impl Registry {
+    /// Starts it with its storage below `dir`.
     pub fn start(dir: &Path) -> Self {
         Self::start_as(dir, "")
     }
@@ -244,6 +254,7 @@ impl Registry {
         assert!(output.status.success(), "skopeo: {}", String::from_utf8_lossy(&output.stderr));
     }
 
+    /// Kills it.
     pub fn kill(&mut self) {
         let _already_gone = self.process.kill();
         self.process.wait().expect("a child");
@@ -281,7 +292,9 @@ pub enum Answer {
 /// How a server handles range requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ranges {
+    /// With 206 and the range.
     Honoured,
+    /// With 200 and the whole blob.
     Ignored,
     /// With 416: either for ranges without an end, or for all.
     Refused,
@@ -289,7 +302,9 @@ pub enum Ranges {
 
 /// A test registry with a function that returns the response for each path.
 pub struct Fake {
+    /// Its port on loopback.
     pub port: u16,
+    /// The number of requests so far.
     pub asked: Arc<AtomicUsize>,
     /// The head and body of each request.
     pub heard: Arc<Mutex<Vec<String>>>,
@@ -299,6 +314,7 @@ pub struct Fake {
 const TOKEN: &str = "a-token-of-the-test";
 
 impl Fake {
+    /// Starts it on a free port.
     pub fn start(answer: impl Fn(&str) -> Answer + Send + Sync + 'static) -> Self {
         Self::start_at("127.0.0.1", None, answer)
     }

@@ -2,7 +2,7 @@
 //!
 //! Each test runs a server, an agent and an edge of the built program on free loopback ports, with
 //! real containers of the demo's image, kills what its row says with SIGKILL, and counts what
-//! clients saw. Needs root and the packages of `make setup`, and the image's program of `make app`;
+//! clients saw. Needs root and the packages of `make setup`;
 //! without them it fails and says so.
 
 mod adopt;

@@ -1,6 +1,6 @@
 //! Several hosts in network namespaces, with real containers, WireGuard between them, and cuts by nftables.
 //!
-//! Needs root and the packages of `make setup`, and the image's program of `make app`.
+//! Needs root and the packages of `make setup`.
 
 mod drain;
 mod edges;

@@ -1,7 +1,7 @@
 //! The runbooks, walked: every command of every page in `docs/runbooks`, typed in its order on real servers
 //! in the state that the page is about. What a page promises at its end must then be so.
 //!
-//! Needs root and the packages of `make setup`, and the image's program of `make app`.
+//! Needs root and the packages of `make setup`.
 
 mod audit;
 mod certificates;

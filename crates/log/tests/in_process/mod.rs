@@ -1,5 +1,7 @@
 //! Members of one process: messages are passed in memory, and can be cut off, held up and lost.
 
+#![allow(clippy::disallowed_methods, reason = "a test waits for real threads in real time")]
+
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::{

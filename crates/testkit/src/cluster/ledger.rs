@@ -38,9 +38,13 @@ pub enum Told {
 /// One request of one client.
 #[derive(Clone, Debug)]
 pub struct Line {
+    /// Its id.
     pub request: RequestId,
+    /// What the client was told.
     pub told: Told,
+    /// When it was sent.
     pub sent: Instant,
+    /// When the answer came, or the client gave up.
     pub answered: Instant,
     /// What was said, in a few words.
     pub words: String,
@@ -160,14 +164,18 @@ pub struct Ledger(pub Vec<Line>);
 /// How many requests came to which end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
+    /// Answered as executed.
     pub executed: usize,
+    /// Certainly not executed.
     pub not_executed: usize,
+    /// Without a certain answer.
     pub unknown: usize,
     /// Of the unknown, those that turn out to have been executed.
     pub done: usize,
 }
 
 impl Ledger {
+    /// The number of requests that match.
     pub fn count(&self, wanted: impl Fn(&Line) -> bool) -> usize {
         self.0.iter().filter(|line| wanted(line)).count()
     }

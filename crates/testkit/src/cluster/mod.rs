@@ -52,6 +52,7 @@ pub struct Cluster {
 
 /// One member, running or not.
 pub struct Member {
+    /// Its data directory.
     pub data: PathBuf,
     process: Option<Process>,
 }
@@ -113,6 +114,7 @@ impl Cluster {
         self.data(0).join("peer/ca.pem")
     }
 
+    /// The directory with all files.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -122,10 +124,12 @@ impl Cluster {
         &self.token
     }
 
+    /// The network namespace of a member.
     pub fn host(&self, at: usize) -> &Host {
         self.net.host(at)
     }
 
+    /// The data directory of a member.
     pub fn data(&self, at: usize) -> &Path {
         &self.members[at].data
     }
@@ -350,6 +354,7 @@ impl Cluster {
         kill(self.pid(at), signal);
     }
 
+    /// The process id of a running member.
     pub fn pid(&self, at: usize) -> u32 {
         self.members[at].process.as_ref().expect("it runs").pid()
     }

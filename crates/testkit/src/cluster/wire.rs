@@ -17,12 +17,16 @@ pub const API: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCAL
 /// An answer.
 #[derive(Clone, Debug)]
 pub struct Answer {
+    /// The status code.
     pub status: u16,
+    /// Names in lower case, and values.
     pub headers: Vec<(String, String)>,
+    /// JSON; a page is a string, and an empty body is null.
     pub body: Value,
 }
 
 impl Answer {
+    /// The value of a header, by its name in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
@@ -44,9 +48,13 @@ pub enum Lost {
 
 /// What is asked.
 pub struct Call<'a> {
+    /// The HTTP method.
     pub method: &'a str,
+    /// The path and query.
     pub path: &'a str,
+    /// Additional headers.
     pub headers: &'a [(&'a str, &'a str)],
+    /// JSON; a string is sent as a form.
     pub body: Option<&'a Value>,
 }
 
