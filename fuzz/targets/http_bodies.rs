@@ -37,7 +37,7 @@ const START: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 /// A server is asked so often; then there is a new one, so that neither memory nor time grows with the run.
 const ASKED: u32 = 2000;
 /// Longer than anything waits that a request without another's help can end.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn name(text: &str) -> Name {
     text.parse().expect("a name")
@@ -164,7 +164,7 @@ impl World {
                 let (head, body) = response.into_parts();
                 (head, body.collect().await.expect("a body").to_bytes())
             };
-            tokio::time::timeout(PATIENCE, asked).await
+            tokio::time::timeout(TIMEOUT, asked).await
         });
         let Ok((head, answer)) = answer else { panic!("{} {} is not answered", route.method, route.path) };
         let what = || format!("{} {}: {} {answer:?}", route.method, route.path, head.status);

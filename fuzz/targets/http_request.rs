@@ -8,9 +8,9 @@ use libfuzzer_sys::fuzz_target;
 /// The checks themselves, which are private to the edge.
 #[path = "../../crates/edge/src/http"]
 mod edge {
-    pub mod request;
+    pub mod request_validation;
 }
-use edge::request::{check, normalized, split_authority};
+use edge::request_validation::{check, normalized, split_authority};
 
 /// Reads `METHOD TARGET`, then a header from each line.
 fn parse(text: &str) -> Option<Request<()>> {

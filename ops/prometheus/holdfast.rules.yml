@@ -3,7 +3,7 @@
 #
 # One Prometheus may scrape several clusters, so each expression keeps them apart: whatever brings series together does it
 # by (cluster, holdfast_cluster). The first label is yours, from the scrape configuration; servers add the second by
-# themselves. A test gives each alert a cluster that is ill beside one that is well (crates/holdfast/tests/watch.rs).
+# themselves. A test gives each alert a cluster that is ill beside one that is well (crates/holdfast/tests/monitoring.rs).
 groups:
   - name: holdfast-control
     rules:

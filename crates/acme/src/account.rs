@@ -5,7 +5,7 @@ use crate::{
     ca::{Transport, with_nonces},
     error::Error,
     issuer::Shared,
-    rate::Limit,
+    rate_limit::Limit,
 };
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use holdfast_types::certificate::Cause;

@@ -12,9 +12,9 @@ pub(crate) const ACME_RETRY: DurationMs = DurationMs::from_secs(4);
 pub(crate) const ACME_RECHECK_MAX: DurationMs = DurationMs::from_secs(15 * 60);
 /// The least time between two certificates for a name, unless a user asks or they are short-lived. Also the pause after
 /// the CA has failed to give renewal information.
-pub(crate) const ACME_REST: DurationMs = DurationMs::from_secs(3600);
+pub(crate) const ACME_REISSUE_MIN_INTERVAL: DurationMs = DurationMs::from_secs(3600);
 /// Between two requests for a certificate's renewal information: the least, the default, and the most (RFC 9773, 4.3).
-pub(crate) const ACME_SUGGESTION: [DurationMs; 3] =
+pub(crate) const ACME_RENEWAL_INFO_INTERVALS: [DurationMs; 3] =
     [DurationMs::from_secs(60), DurationMs::from_secs(6 * 3600), DurationMs::from_secs(24 * 3600)];
 const SECOND: DurationMs = DurationMs::from_secs(1);
 
@@ -65,7 +65,7 @@ pub(crate) fn failed(
 pub(crate) fn issued(before: &Renewal, facts: &Facts, directory: &str, now: Timestamp) -> Renewal {
     Renewal {
         last_try: Some(Try { at: now, directory: directory.to_owned(), failure: None }),
-        retry_at: now.plus(part(facts.lifetime(), 10).clamp(SECOND, ACME_REST)),
+        retry_at: now.plus(part(facts.lifetime(), 10).clamp(SECOND, ACME_REISSUE_MIN_INTERVAL)),
         issued_by: Some(directory.to_owned()),
         validation: before.validation,
         ..Renewal::default()
@@ -86,6 +86,6 @@ pub(crate) fn suggestion(
 
 /// How long until the CA is asked for its suggestion again.
 pub(crate) fn next_suggestion(facts: &Facts, retry_after: Option<DurationMs>) -> DurationMs {
-    let [least, default, most] = ACME_SUGGESTION;
+    let [least, default, most] = ACME_RENEWAL_INFO_INTERVALS;
     retry_after.unwrap_or(default).clamp(least, most).min(part(facts.lifetime(), 4).max(SECOND))
 }

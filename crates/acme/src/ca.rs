@@ -16,15 +16,15 @@ use std::{
 };
 
 /// Bytes of the message of a failed try.
-pub(crate) const ACME_ERROR: usize = 2000;
+pub(crate) const ACME_ERROR_BYTES: usize = 2000;
 /// Bytes of an answer of a CA.
-const ACME_ANSWER: usize = 256 * 1024;
+const ACME_RESPONSE_BYTES: usize = 256 * 1024;
 /// How long a CA may take for one answer.
-pub(crate) const ACME_REQUEST: DurationMs = DurationMs::from_secs(30);
+pub(crate) const ACME_REQUEST_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// How often a request is sent if the CA fails or refuses its nonces.
-pub const ACME_SENDS: u32 = 7;
+pub const ACME_REQUEST_ATTEMPTS_MAX: u32 = 7;
 /// The longest such pause, unless the CA asks for more.
-const ACME_PAUSE_MAX: DurationMs = DurationMs::from_secs(5);
+const ACME_REQUEST_BACKOFF_MAX: DurationMs = DurationMs::from_secs(5);
 /// The longest `Retry-After` that is obeyed for one name.
 const ACME_RETRY_AFTER_MAX: DurationMs = DurationMs::from_secs(8 * 24 * 3600);
 
@@ -65,7 +65,8 @@ impl Ca {
             roots.map_err(|why| ConfigError(format!("--acme-ca-file {}: {why}", path.display())))
         });
         let policy = holdfast_egress::Policy::new(Vec::new()).naming(&url);
-        let client = holdfast_egress::Client::new(policy, |builder| builder.timeout(ACME_REQUEST.into()));
+        let client =
+            holdfast_egress::Client::new(policy, |builder| builder.timeout(ACME_REQUEST_TIMEOUT.into()));
         let client = client.trusting(roots.transpose()?.unwrap_or_default()).with_proxies();
         Ok(Self { client, url: config.directory.clone(), pause: config.pause })
     }
@@ -92,19 +93,19 @@ impl Ca {
             return Err(Error::new(Cause::Refused, "the CA's window for renewal ends before it begins"));
         }
         let is_plain =
-            |url: &String| url.len() <= ACME_ERROR && url.bytes().all(|byte| byte.is_ascii_graphic());
+            |url: &String| url.len() <= ACME_ERROR_BYTES && url.bytes().all(|byte| byte.is_ascii_graphic());
         let explanation = info.explanation_url.filter(|url| url.starts_with("https://") && is_plain(url));
         Ok(Window { span: (start, end), explanation, retry_after: retry_after(&head.headers) })
     }
 
     /// The pause after so many earlier ones.
     pub fn pause(&self, earlier: u32) -> Duration {
-        DurationMs::from_ms(self.pause.as_ms() << earlier.min(16)).min(ACME_PAUSE_MAX).into()
+        DurationMs::from_ms(self.pause.as_ms() << earlier.min(16)).min(ACME_REQUEST_BACKOFF_MAX).into()
     }
 
     async fn get(&self, url: &str) -> Result<(Parts, Bytes), Error> {
         let request = Request::get(url).body(Bytes::new()).map_err(instant_acme::Error::from)?;
-        self.send(&request, ACME_SENDS).await
+        self.send(&request, ACME_REQUEST_ATTEMPTS_MAX).await
     }
 
     /// Repeating a signed request is safe: if the CA has seen it, it refuses the nonce.
@@ -113,11 +114,11 @@ impl Ca {
         loop {
             let answer = self.send_once(request).await;
             sent += 1;
-            let has_time = sent < sends && began.elapsed() < std::time::Duration::from(ACME_REQUEST);
+            let has_time = sent < sends && began.elapsed() < std::time::Duration::from(ACME_REQUEST_TIMEOUT);
             match answer {
                 Err(error) if has_time && is_passing(&error) => {
-                    let asked = error.retry_after.map(Duration::from).unwrap_or_default();
-                    tokio::time::sleep(self.pause(sent - 1).max(asked)).await;
+                    let retry_after = error.retry_after.map(Duration::from).unwrap_or_default();
+                    tokio::time::sleep(self.pause(sent - 1).max(retry_after)).await;
                 }
                 answer => return answer,
             }
@@ -143,8 +144,8 @@ impl Ca {
         let mut answer = builder.send().await.map_err(|error| away(&error.without_url()))?;
         let mut body = Vec::new();
         while let Some(chunk) = answer.chunk().await.map_err(|error| away(&error.without_url()))? {
-            if body.len() + chunk.len() > ACME_ANSWER {
-                let message = format!("the CA's answer is too large (maximum {} bytes)", ACME_ANSWER);
+            if body.len() + chunk.len() > ACME_RESPONSE_BYTES {
+                let message = format!("the CA's answer is too large (maximum {} bytes)", ACME_RESPONSE_BYTES);
                 return Err(Error::new(Cause::Refused, message));
             }
             body.extend_from_slice(&chunk);
@@ -161,7 +162,7 @@ impl Ca {
 
 /// Whether the same request may succeed in a moment.
 pub(crate) fn is_passing(error: &Error) -> bool {
-    let is_soon = error.retry_after.is_none_or(|wait| wait <= ACME_PAUSE_MAX);
+    let is_soon = error.retry_after.is_none_or(|wait| wait <= ACME_REQUEST_BACKOFF_MAX);
     error.cause == Cause::Unavailable && is_soon && !error.message.contains(holdfast_egress::UNTRUSTED)
 }
 
@@ -211,7 +212,7 @@ impl Transport {
             return Ok(BytesResponse { parts: Response::new(()).into_parts().0, body });
         }
         // The caller repeats new orders, because it counts them.
-        let sends = if *request.uri() == *self.directory.new_order { 1 } else { ACME_SENDS };
+        let sends = if *request.uri() == *self.directory.new_order { 1 } else { ACME_REQUEST_ATTEMPTS_MAX };
         let (parts, body) = self.ca.send(&request, sends).await?;
         *self.poll_after.lock() = retry_after(&parts.headers);
         Ok(BytesResponse { parts, body: Box::new(body) })
@@ -234,7 +235,7 @@ macro_rules! with_nonces {
         let mut calls = 1;
         loop {
             match $call.map_err($crate::error::Error::from) {
-                Err(error) if error.is("badNonce") && calls < $crate::ACME_SENDS => calls += 1,
+                Err(error) if error.is("badNonce") && calls < $crate::ACME_REQUEST_ATTEMPTS_MAX => calls += 1,
                 result => break result,
             }
         }

@@ -4,7 +4,7 @@ use holdfast_types::DurationMs;
 use std::{net::SocketAddr, path::PathBuf};
 
 /// The first pause before a request is repeated or an order is polled. It doubles.
-const ACME_PAUSE: DurationMs = DurationMs::from_ms(100);
+const ACME_REQUEST_BACKOFF_MIN: DurationMs = DurationMs::from_ms(100);
 /// The default directory.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -35,7 +35,7 @@ impl Config {
         let directory = directory.into();
         Self {
             counts_limits: directory.starts_with("https://acme-v02.api.letsencrypt.org/"),
-            pause: ACME_PAUSE,
+            pause: ACME_REQUEST_BACKOFF_MIN,
             directory,
             email: None,
             ca_file: None,

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 /// Bytes of the end of the DNS command's standard error that are kept.
-const ACME_DNS_COMMAND_ERROR: usize = 1000;
+const ACME_DNS_COMMAND_STDERR_BYTES: usize = 1000;
 /// How long standard error is read after the program has ended. A child of it may keep the pipe open.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
@@ -81,22 +81,22 @@ pub(crate) async fn run(
     };
     drop(group);
     timeout(LAST_WORDS, read_tail(&mut stderr, &mut tail)).await.ok();
-    let said = String::from_utf8_lossy(&tail);
-    Err(failed(if said.trim().is_empty() { how } else { format!("{how}: {}", said.trim()) }))
+    let stderr_text = String::from_utf8_lossy(&tail);
+    Err(failed(if stderr_text.trim().is_empty() { how } else { format!("{how}: {}", stderr_text.trim()) }))
 }
 
 async fn read_tail(stderr: &mut ChildStderr, tail: &mut Vec<u8>) {
     let mut buffer = [0; 1024];
     while let Ok(count @ 1..) = stderr.read(&mut buffer).await {
         tail.extend_from_slice(&buffer[..count]);
-        tail.drain(..tail.len().saturating_sub(ACME_DNS_COMMAND_ERROR));
+        tail.drain(..tail.len().saturating_sub(ACME_DNS_COMMAND_STDERR_BYTES));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ca::ACME_ERROR;
+    use crate::ca::ACME_ERROR_BYTES;
     use std::{fs, os::unix::fs::PermissionsExt};
 
     #[tokio::test]
@@ -108,7 +108,10 @@ mod tests {
         let error = run(&program, Action::Present, "shop.example", "value", DurationMs::from_secs(3))
             .await
             .unwrap_err();
-        assert!(error.message.contains("timed out after 3s") && error.message.len() < ACME_ERROR, "{error}");
+        assert!(
+            error.message.contains("timed out after 3s") && error.message.len() < ACME_ERROR_BYTES,
+            "{error}"
+        );
         let stat = format!("/proc/{}/stat", error.message.rsplit_once("child ").unwrap().1);
         let ended = async {
             while fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z")) {

@@ -1,6 +1,6 @@
 //! Why a try ends without a certificate.
 
-use crate::{HostError, ca::ACME_ERROR};
+use crate::{HostError, ca::ACME_ERROR_BYTES};
 use holdfast_types::{
     DurationMs,
     certificate::{Cause, Failure},
@@ -40,7 +40,7 @@ impl Error {
     /// As it is stored: one bounded line, which cannot steer a terminal.
     pub fn failure(&self) -> Failure {
         let mut message = self.message.trim().replace(char::is_control, " ");
-        message.truncate(message.floor_char_boundary(ACME_ERROR));
+        message.truncate(message.floor_char_boundary(ACME_ERROR_BYTES));
         Failure { cause: self.cause, message }
     }
 }

@@ -6,10 +6,13 @@ use crate::{
     error::Error,
     order::Attempt,
     random,
-    rate::{self, Limit},
+    rate_limit::{self, Limit},
     schedule::{Job, Memory, View},
 };
-use crate::{backoff::ACME_RECHECK_MAX, backoff::ACME_REST, backoff::ACME_RETRY, backoff::ACME_SUGGESTION};
+use crate::{
+    backoff::ACME_RECHECK_MAX, backoff::ACME_REISSUE_MIN_INTERVAL, backoff::ACME_RENEWAL_INFO_INTERVALS,
+    backoff::ACME_RETRY,
+};
 use futures_util::FutureExt;
 use holdfast_types::{
     DurationMs, HostPattern, Timestamp,
@@ -150,7 +153,7 @@ impl<H: Host> Shared<H> {
         tracing::warn!(%name, error = failure.message, "no certificate");
         // No field says what a limit is about, but CAs name the domain if it is about one.
         let is_of_all = error.cause == Cause::Unavailable
-            || (error.is("rateLimited") && !error.message.contains(rate::registered_domain(name)));
+            || (error.is("rateLimited") && !error.message.contains(rate_limit::registered_domain(name)));
         if is_of_all {
             self.memory.lock().ca_failed(failure.clone(), began, now, random());
             *self.directory.lock() = None;
@@ -160,8 +163,9 @@ impl<H: Host> Shared<H> {
         let mut renewal = backoff::failed(wanted, failure, &self.config.directory, now, random());
         if let Some(wait) = error.retry_after {
             let until = now.plus(if is_of_all { wait.min(ACME_RETRY_MAX) } else { wait });
-            let spent =
-                Ledger([(rate::retry_after_entry(&self.config, (!is_of_all).then_some(name)), until)].into());
+            let spent = Ledger(
+                [(rate_limit::retry_after_entry(&self.config, (!is_of_all).then_some(name)), until)].into(),
+            );
             self.ledger.lock().merge(&spent, now);
             self.host.spend(spent).await?;
             renewal.retry_at = renewal.retry_at.max(until);
@@ -201,13 +205,14 @@ impl<H: Host> Shared<H> {
         let retry_after = match &window {
             Ok(Some(window)) => window.retry_after,
             Ok(None) => {
-                self.memory.lock().suggestions_from = now.plus(ACME_SUGGESTION[2]);
+                self.memory.lock().suggestions_from = now.plus(ACME_RENEWAL_INFO_INTERVALS[2]);
                 None
             }
             Err(error) if error.cause == Cause::Refused => None,
             Err(error) => {
                 // Orders go on: they do not depend on this part of the CA.
-                let wait = error.retry_after.unwrap_or_default().clamp(ACME_REST, ACME_RETRY_MAX);
+                let wait =
+                    error.retry_after.unwrap_or_default().clamp(ACME_REISSUE_MIN_INTERVAL, ACME_RETRY_MAX);
                 self.memory.lock().suggestions_from = now.plus(wait);
                 Some(wait)
             }

@@ -8,10 +8,10 @@
 
 mod config;
 mod host;
-mod read;
+mod parse_certificate;
 
 mod backoff;
-mod rate;
+mod rate_limit;
 mod schedule;
 
 mod account;
@@ -26,12 +26,12 @@ mod resolve;
 pub use config::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT};
 pub use host::{Edges, Host, HostError, Secret, Wanted};
 pub use issuer::Issuer;
-pub use read::{Certificate, ReadError, check_upload};
+pub use parse_certificate::{Certificate, ReadError, check_upload};
 pub use resolve::addresses as resolve;
 
 // Limits that tests and benchmarks go by.
-pub use ca::ACME_SENDS;
-pub use read::CHAIN_PEM;
+pub use ca::ACME_REQUEST_ATTEMPTS_MAX;
+pub use parse_certificate::CHAIN_PEM_BYTES;
 pub use schedule::ACME_JOBS;
 
 /// A random number from the system.

@@ -26,7 +26,7 @@ use std::{
 use tokio::{net::TcpStream, time::timeout};
 
 /// How long a lookup or a request may take in the check of a name.
-pub(crate) const NAME_CHECK: DurationMs = DurationMs::from_secs(5);
+pub(crate) const NAME_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// Addresses of a name that are checked.
 const NAME_CHECK_ADDRESSES: usize = 8;
 
@@ -125,7 +125,7 @@ async fn probe(challenge: &Challenge, edges: &Edges, address: IpAddr) -> (IpAddr
         let ports = own.map(|own| [Some(own), (own != standard).then_some(standard)]);
         ports.into_iter().flatten().flatten().map(move |port| SocketAddr::new(address, port))
     };
-    let within = NAME_CHECK.into();
+    let within = NAME_CHECK_TIMEOUT.into();
     let (http, tls) = tokio::join!(
         join_all(places(edges.http_port, 80).map(|at| timeout(within, by_http(challenge, at)))),
         join_all(places(edges.tls_port, 443).map(|at| timeout(within, by_tls(challenge, at)))),
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_evidence_only_where_nat_cannot_explain_it() {
+    fn no_response_fails_check_unless_behind_nat() {
         let judged = |found: &[(&str, Found)], known: &str| {
             let found: Vec<_> =
                 found.iter().map(|(address, found)| (address.parse().unwrap(), *found)).collect();

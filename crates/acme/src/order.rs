@@ -13,11 +13,10 @@ use crate::{
     dns_command::{self, Action},
     error::Error,
     issuer::Shared,
-    name_check,
-    rate::{self, Limit},
-    read,
+    name_check, parse_certificate,
+    rate_limit::{self, Limit},
 };
-use crate::{ca::ACME_REQUEST, ca::ACME_SENDS};
+use crate::{ca::ACME_REQUEST_ATTEMPTS_MAX, ca::ACME_REQUEST_TIMEOUT};
 use holdfast_types::{
     DurationMs, Timestamp,
     certificate::{Cause, Validation},
@@ -33,11 +32,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a try waits for the CA to validate or to issue. The next try goes on with the same order.
-const ACME_POLL: DurationMs = DurationMs::from_secs(180);
+const ACME_POLL_TIMEOUT: DurationMs = DurationMs::from_secs(180);
 /// An order that is older is given up.
 const ACME_ORDER_AGE: DurationMs = DurationMs::from_secs(24 * 3600);
 /// How long the DNS command may run.
-const ACME_DNS_COMMAND: DurationMs = DurationMs::from_secs(600);
+const ACME_DNS_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(600);
 
 /// The text of a [`Secret::Order`].
 #[derive(Clone, Serialize, Deserialize)]
@@ -170,13 +169,13 @@ impl<'a, H: Host> Attempt<'a, H> {
                 continue;
             }
             if !is_passing(&error)
-                || sent >= ACME_SENDS
-                || began.elapsed() > std::time::Duration::from(ACME_REQUEST)
+                || sent >= ACME_REQUEST_ATTEMPTS_MAX
+                || began.elapsed() > std::time::Duration::from(ACME_REQUEST_TIMEOUT)
             {
                 return Err(error);
             }
-            let asked = error.retry_after.map(Duration::from).unwrap_or_default();
-            tokio::time::sleep(transport.ca.pause(sent - 1).max(asked)).await;
+            let retry_after = error.retry_after.map(Duration::from).unwrap_or_default();
+            tokio::time::sleep(transport.ca.pause(sent - 1).max(retry_after)).await;
         }
     }
 
@@ -211,7 +210,8 @@ impl<'a, H: Host> Attempt<'a, H> {
         let chain = with_nonces!(order.certificate().await)?.unwrap_or_default();
         let unusable =
             |why: String| Error::new(Cause::Refused, format!("the CA's certificate is unusable: {why}"));
-        let certificate = read::read(&chain, &key).map_err(|error| unusable(error.to_string()))?;
+        let certificate =
+            parse_certificate::read(&chain, &key).map_err(|error| unusable(error.to_string()))?;
         if !certificate.facts.covers(&self.wanted.name) {
             return Err(unusable(format!("it is not for {}", self.wanted.name)));
         }
@@ -352,7 +352,14 @@ impl<'a, H: Host> Attempt<'a, H> {
 
     async fn dns_command(&self, action: Action, value: &str) -> Result<(), Error> {
         let program = self.shared.config.dns_command.as_ref().expect("wildcards are not tried without one");
-        dns_command::run(program, action, rate::base(&self.wanted.name), value, ACME_DNS_COMMAND).await
+        dns_command::run(
+            program,
+            action,
+            rate_limit::base(&self.wanted.name),
+            value,
+            ACME_DNS_COMMAND_TIMEOUT,
+        )
+        .await
     }
 
     async fn store(&mut self, stored: Stored) -> Result<(), Error> {
@@ -395,18 +402,18 @@ struct Poll<'a> {
 
 impl<'a> Poll<'a> {
     fn new(transport: &'a Transport) -> Self {
-        Self { transport, pauses: 0, deadline: Instant::now() + Duration::from(ACME_POLL) }
+        Self { transport, pauses: 0, deadline: Instant::now() + Duration::from(ACME_POLL_TIMEOUT) }
     }
 
     async fn pause(&mut self, awaited: &str) -> Result<(), Error> {
-        let asked = self.transport.poll_after.lock().take().map(Duration::from).unwrap_or_default();
+        let poll_after = self.transport.poll_after.lock().take().map(Duration::from).unwrap_or_default();
         // Some CAs ask for a day. The order is looked at once more before the try ends.
         let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            let message = format!("the CA has not {awaited} within {}; the order goes on", ACME_POLL);
+            let message = format!("the CA has not {awaited} within {}; the order goes on", ACME_POLL_TIMEOUT);
             return Err(Error::new(Cause::Unavailable, message));
         }
-        tokio::time::sleep(self.transport.ca.pause(self.pauses).max(asked).min(left)).await;
+        tokio::time::sleep(self.transport.ca.pause(self.pauses).max(poll_after).min(left)).await;
         self.pauses += 1;
         Ok(())
     }

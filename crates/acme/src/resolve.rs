@@ -1,6 +1,6 @@
 //! The addresses of a name, from the system's resolver or from one DNS server.
 
-use crate::name_check::NAME_CHECK;
+use crate::name_check::NAME_CHECK_TIMEOUT;
 use holdfast_types::HostName;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, rdata::RData};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,7 +24,7 @@ pub async fn addresses(host: &HostName, server: Option<SocketAddr>) -> Option<Ve
             },
         }
     };
-    let found = timeout(NAME_CHECK.into(), lookup).await.ok()??;
+    let found = timeout(NAME_CHECK_TIMEOUT.into(), lookup).await.ok()??;
     let mut found: Vec<IpAddr> = found.iter().map(IpAddr::to_canonical).collect();
     found.sort();
     found.dedup();

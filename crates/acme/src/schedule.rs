@@ -5,7 +5,7 @@
 
 use crate::{
     Config, Edges, Wanted, backoff,
-    rate::{Limit, retry_after_entry},
+    rate_limit::{Limit, retry_after_entry},
 };
 use crate::{backoff::ACME_RECHECK_MAX, issuer::ACME_RETRY_MAX};
 use holdfast_types::{
@@ -175,9 +175,9 @@ impl<'a> View<'a> {
         if let Some(message) = self.lacks_setup(name) {
             return Some((Failure { cause: Cause::Setup, message }, NEVER));
         }
-        let asked = self.retry_after(None).max(self.retry_after(Some(name)));
+        let retry_after = self.retry_after(None).max(self.retry_after(Some(name)));
         let is_just_requested = wanted.renewal.requested && wanted.renewal.retry_at == Timestamp::ZERO;
-        let until = if is_just_requested { asked } else { asked.max(outage_end) };
+        let until = if is_just_requested { retry_after } else { retry_after.max(outage_end) };
         if until > self.now {
             let known =
                 self.memory.outage.as_ref().map(|outage| &outage.failure).or(wanted.renewal.failure());
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_soonest_ending_come_first_and_no_name_has_two_jobs() {
+    fn schedules_by_earliest_expiry_with_one_job_per_name() {
         let wanted = [
             ("a.org", Some(20)),
             ("b.org", None),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_orders_start_than_the_limit_has_room_for() {
+    fn new_orders_stay_within_limit() {
         let wanted: Vec<_> = (0..20).map(|index| name(&format!("shop{index}.org"), None)).collect();
         let after = |orders: usize| {
             let mut ledger = Ledger::default();
@@ -304,11 +304,11 @@ mod tests {
     }
 
     #[test]
-    fn names_count_for_their_registered_domain() {
+    fn names_count_toward_registered_domain_limit() {
         for (text, domain) in
             [("*.a.shop.org", "shop.org"), ("a.shop.co.uk", "shop.co.uk"), ("a.shop.de", "shop.de")]
         {
-            assert_eq!(crate::rate::registered_domain(&name(text, None).name), domain);
+            assert_eq!(crate::rate_limit::registered_domain(&name(text, None).name), domain);
         }
     }
 }

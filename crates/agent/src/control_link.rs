@@ -6,8 +6,8 @@ use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_api::{ClientError, LeaseAnswer, NodeMessage, NodeRegistry, NodeSecrets};
 use holdfast_types::{
     EnvId, InstanceId, Name, NamespacePath, VolumeId,
-    history::Held,
     plan::{Lease, Transition},
+    plan_lineage::Held,
     volume::{BackupStore, VolumeReport},
 };
 use std::{collections::BTreeMap, sync::Arc};

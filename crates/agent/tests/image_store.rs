@@ -304,7 +304,7 @@ async fn concurrent_requests_for_an_image_cause_one_pull() {
 }
 
 #[tokio::test]
-async fn fm_a2_no_layer_is_used_that_a_crash_or_a_power_cut_left_half_made() {
+async fn fm_a2_partial_layer_is_unused_after_crash_or_power_loss() {
     let mut bench = Bench::new();
     let wanted = bench.layout.image("1", &two_layers());
     let image = pin(bench.layout.reference("1"), &wanted);
@@ -417,7 +417,7 @@ async fn pull_progress_is_reported() {
 }
 
 #[tokio::test]
-async fn images_that_share_a_layer_and_are_pulled_at_once_fetch_it_once() {
+async fn concurrent_pulls_fetch_shared_layer_once() {
     let mut bench = Bench::new();
     let below = || Layer::files(&[("noise", &noise(1))]);
     let shared = below();
@@ -439,7 +439,7 @@ async fn images_that_share_a_layer_and_are_pulled_at_once_fetch_it_once() {
 }
 
 #[tokio::test]
-async fn what_had_come_of_a_layer_is_gone_on_with_and_checked() {
+async fn partial_layer_download_is_resumed_and_verified() {
     let mut bench = Bench::new();
     let layers = two_layers();
     let packed = layers[0].packed.clone();
@@ -457,7 +457,7 @@ async fn what_had_come_of_a_layer_is_gone_on_with_and_checked() {
 }
 
 #[tokio::test]
-async fn images_share_their_layers_and_keep_them_while_one_has_them() {
+async fn shared_layers_are_kept_while_referenced() {
     let mut bench = Bench::new();
     let base = || Layer::files(&[("base", "the same")]);
     let release = |text: &str| Layer::files(&[("release", text)]);
@@ -479,7 +479,7 @@ async fn images_share_their_layers_and_keep_them_while_one_has_them() {
 }
 
 #[tokio::test]
-async fn an_image_that_the_last_version_unpacked_is_used_as_it_is() {
+async fn reuses_image_unpacked_by_previous_version() {
     let bench = Bench::new();
     let wanted = digest(b"an old image");
     let root = bench.images().join("roots").join(wanted.hex());
@@ -513,7 +513,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_said_and_what_nobody_uses_makes_space() {
+async fn full_disk_is_reported_and_unused_images_are_evicted() {
     let mut bench = Bench::new();
     let mut noise = 1u32;
     let mut big = |megabytes: usize| -> String {

@@ -101,7 +101,7 @@ pub struct NodeCertificates {
 }
 
 impl NodeClient {
-    /// The certificates with these fingerprints, at most [`holdfast_types::limits::CERTIFICATES_FETCHED`]. Those that the
+    /// The certificates with these fingerprints, at most [`holdfast_types::limits::CERTIFICATE_FETCH_BATCH_MAX`]. Those that the
     /// current plan of this edge does not name are left out.
     ///
     /// # Errors

@@ -2,8 +2,8 @@
 
 use crate::{BackupStatus, Outcome};
 use holdfast_types::{
-    ByteSize, DurationMs, Epoch, EventId, Index, InstanceId, Name, NodeId, Term, Timestamp, history::Held,
-    plan::NodeRole,
+    ByteSize, DurationMs, Epoch, EventId, Index, InstanceId, Name, NodeId, Term, Timestamp, plan::NodeRole,
+    plan_lineage::Held,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -19,7 +19,7 @@ use std::{
 use tokio::{sync::mpsc, time::timeout};
 
 /// The largest piece of such a copy.
-const VOLUME_COPY_PIECE: usize = 256 << 10;
+const VOLUME_COPY_CHUNK_BYTES: usize = 256 << 10;
 /// The media type of frames.
 pub const MEDIA: &str = "application/octet-stream";
 
@@ -81,7 +81,7 @@ impl Frame {
             Self::Failed(why) => (2, why.as_bytes()),
             Self::Refused(why) => (3, why.as_bytes()),
         };
-        let content = &content[..content.len().min(VOLUME_COPY_PIECE)];
+        let content = &content[..content.len().min(VOLUME_COPY_CHUNK_BYTES)];
         [&[kind][..], &(content.len() as u32).to_be_bytes(), content].concat().into()
     }
 }
@@ -105,7 +105,7 @@ pub async fn next_frame<E: Display>(
     loop {
         if let Some(&[kind, a, b, c, d]) = buffer.first_chunk() {
             let length = u32::from_be_bytes([a, b, c, d]) as usize;
-            if kind > 3 || length > VOLUME_COPY_PIECE {
+            if kind > 3 || length > VOLUME_COPY_CHUNK_BYTES {
                 return Err("the stream is not in the frames of a copy".into());
             }
             if buffer.len() >= 5 + length {
@@ -131,9 +131,9 @@ pub async fn next_frame<E: Display>(
 pub fn produce(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
-    let (sender, frames) = mpsc::channel(limits::ASK_PIECES);
+    let (sender, frames) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
     std::thread::spawn(move || {
-        let mut writer = BufWriter::with_capacity(VOLUME_COPY_PIECE, Sending(&sender));
+        let mut writer = BufWriter::with_capacity(VOLUME_COPY_CHUNK_BYTES, Sending(&sender));
         let written = write(&mut writer).and_then(|()| writer.flush());
         // After a failure, what is buffered must not make the archive look whole.
         drop(writer.into_parts());
@@ -147,7 +147,7 @@ struct Sending<'a>(&'a mpsc::Sender<Frame>);
 
 impl Write for Sending<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(VOLUME_COPY_PIECE)];
+        let piece = &bytes[..bytes.len().min(VOLUME_COPY_CHUNK_BYTES)];
         let sent = self.0.blocking_send(Frame::Data(Bytes::copy_from_slice(piece)));
         sent.map(|()| piece.len()).map_err(|_| io::Error::other("the receiver of the copy is gone"))
     }
@@ -165,7 +165,7 @@ pub async fn consume<E: Display>(
     bytes: impl Stream<Item = Result<Bytes, E>>,
     read: impl FnOnce(&mut dyn Read) -> io::Result<()> + Send + 'static,
 ) -> Result<(), String> {
-    let (sender, pieces) = mpsc::channel(limits::ASK_PIECES);
+    let (sender, pieces) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
     let reading = tokio::task::spawn_blocking(move || {
         let mut reader = Receiving { pieces, piece: Bytes::new() };
         read(&mut reader).and_then(|()| io::copy(&mut reader, &mut io::sink()))
@@ -245,7 +245,7 @@ impl NodeClient {
         match &ask.server {
             None => Ok(own),
             Some(server) if self.servers().contains(server) => {
-                Wire::new(server, own.secret, limits::CLIENT_ANSWER.into())
+                Wire::new(server, own.secret, limits::CLIENT_RESPONSE_TIMEOUT.into())
             }
             Some(server) => {
                 Err(ClientError::NotSent { server: server.clone(), why: "this node does not know it".into() })
@@ -277,7 +277,7 @@ impl NodeClient {
         let wire = self.wire_of(ask)?;
         let answer = wire.send(wire.open(Method::GET, &routes::ASK_INPUT.filled(&[ask.ask])));
         let late = |_| ClientError::Unknown { server: wire.server.clone(), why: "it did not answer".into() };
-        Ok(wire.bytes(timeout(limits::CLIENT_ANSWER.into(), answer).await.map_err(late)??))
+        Ok(wire.bytes(timeout(limits::CLIENT_RESPONSE_TIMEOUT.into(), answer).await.map_err(late)??))
     }
 }
 
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_is_cut_anywhere_is_an_error() {
+    async fn truncated_stream_is_an_error() {
         let whole = produce(|to| to.write_all(b"some bytes")).collect::<Vec<_>>().await.concat();
         assert_eq!(read(&whole).await, Ok(()));
         for length in 0..whole.len() {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_receiver_learns_why_the_sender_has_failed() {
+    async fn sender_error_reaches_receiver() {
         let frames = produce(|to| to.write_all(b"some bytes").and(Err(io::Error::other("no such file"))));
         assert_eq!(read(&frames.collect::<Vec<_>>().await.concat()).await, Err("no such file".into()));
     }

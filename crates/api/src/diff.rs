@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_has_both_texts_and_as_much_of_them_once_as_can_be() {
+    fn edit_script_is_complete_and_minimal() {
         for before in texts() {
             for after in texts() {
                 let script = between(&before, &after);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_work_is_taken_out_and_put_in_whole() {
+    fn expensive_diff_falls_back_to_full_replacement() {
         let text = |of: &str| (0..3000).map(|nth| format!("{of} {nth}")).collect::<Vec<_>>();
         let (before, after) = (text("old"), text("new"));
         assert_eq!(fewest(&before, &after), None);

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_short_is_one_line() {
+    fn short_value_renders_on_one_line() {
         let (ten, yes) = (body(ValueKind::Number, json!(10)), body(ValueKind::Boolean, json!(true)));
         assert_eq!(told(None, Some(&ten)), "  + db/pool = 10");
         assert_eq!(told(Some(&ten), None), "  - db/pool = 10");
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_is_shortened_in_one_line() {
+    fn long_value_is_truncated_to_one_line() {
         let long = body(ValueKind::Text, json!(format!("{}\nb\nc", "ä".repeat(70))));
         let side = Side::from(&long);
         assert_eq!(side.short(), format!("{}… (+2 lines)", "ä".repeat(60)));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn of_texts_only_the_lines_that_are_different_are_told() {
+    fn text_diff_shows_only_changed_lines() {
         let text = |text: &str| body(ValueKind::Text, json!(text));
         let (before, after) = (text("a\nb\nc\nd\ne\nf\ng\nh\ni\n"), text("a\nx\ny\nd\ne\nf\ng\nh\nj\n"));
         let expected = "  ~ db/pool
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_a_value_is_a_difference_too() {
+    fn diff_includes_description_and_tags() {
         let said = |description: &str, tags: &[&str]| {
             let tags = tags.iter().map(|tag| tag.parse().expect("a name")).collect();
             let (description, tags) = (Some(description.to_owned()), Some(tags));
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_a_value_taken_away_is_shown_what_holds_then() {
+    fn removal_diff_shows_inherited_value() {
         let row = |value: Json, from: &str| {
             let (key, kind) = ("a", ValueKind::Text);
             json!({ "key": key, "kind": kind, "value": value, "from": from, "version": 1, "release": 1, "event": 5 })
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_decides_is_shown_every_line_that_is_different() {
+    fn review_diff_shows_every_changed_line() {
         let text = |line: &str| body(ValueKind::Text, json!(format!("{line}\n").repeat(100)));
         let (before, after) = (text("old"), text("new"));
         for (before, lines) in [(None, 100), (Some(&before), 200)] {

@@ -10,7 +10,7 @@ use tokio::{net::TcpStream, time::timeout};
 use utoipa::ToSchema;
 
 /// The timeout for a test connection to an edge.
-const EDGE_CHECK: DurationMs = DurationMs::from_secs(3);
+const EDGE_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(3);
 
 /// The names of an org and the edges that serve them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -71,7 +71,7 @@ impl DnsStatus {
 }
 
 impl DnsEdge {
-    /// Connects from this machine to the TLS port at each address, within [`EDGE_CHECK`]. Sends no data.
+    /// Connects from this machine to the TLS port at each address, within [`EDGE_CHECK_TIMEOUT`]. Sends no data.
     pub async fn connect(&self) -> Vec<TestConnection> {
         let Some(listen) = self.listen else { return Vec::new() };
         let all = self.addresses.iter().map(|address| connect(SocketAddr::new(*address, listen.port())));
@@ -81,13 +81,13 @@ impl DnsEdge {
 
 async fn connect(to: SocketAddr) -> TestConnection {
     use std::io::ErrorKind::{AddrNotAvailable, ConnectionRefused, NetworkUnreachable};
-    let (error, no_route) = match timeout(EDGE_CHECK.into(), TcpStream::connect(to)).await {
+    let (error, no_route) = match timeout(EDGE_CHECK_TIMEOUT.into(), TcpStream::connect(to)).await {
         Ok(Ok(_)) => (None, false),
         Ok(Err(error)) if error.kind() == ConnectionRefused => (Some("connection refused".to_owned()), false),
         Ok(Err(error)) => {
             (Some(error.to_string()), matches!(error.kind(), NetworkUnreachable | AddrNotAvailable))
         }
-        Err(_) => (Some(format!("no answer within {}", EDGE_CHECK)), false),
+        Err(_) => (Some(format!("no answer within {}", EDGE_CHECK_TIMEOUT)), false),
     };
     TestConnection { to, error, no_route }
 }

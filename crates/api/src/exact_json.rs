@@ -52,7 +52,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_number_that_would_be_rounded_is_found_where_it_is() {
+    fn reports_location_of_lossy_number() {
         let text = r#"{"a": 18446744073709551615, "b": {"c": [1, -9223372036854775809]}, "d": "18446744073709551616"}"#;
         let read: Value = read(text.as_bytes()).expect("JSON");
         assert_eq!((&read["a"], &read["d"]), (&json!(u64::MAX), &json!("18446744073709551616")));
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_read_as_ever() {
+    fn other_json_parses_like_serde_json() {
         for text in
             ["{}", "1e30", "-0.5", r#"["\"123456789012345678901\\", 1.5e300]"#, "123456789012345678901.5"]
         {

@@ -42,7 +42,6 @@ mod problem;
 mod registries;
 mod requests;
 mod secrets;
-mod sending;
 mod server_address;
 pub mod shell;
 mod sse;
@@ -51,6 +50,7 @@ mod tokens;
 mod users;
 mod volumes;
 mod webhooks;
+mod write_outcome;
 
 pub use crate::pagination::{Page, PageQuery};
 pub use app_routes::{BackendRow, RouteRow};
@@ -114,7 +114,6 @@ pub use secrets::{
     KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsChange,
     SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
 };
-pub use sending::{Sending, WriteResult};
 pub use server_address::{Fingerprint, ServerAddress};
 pub use sse::{SseError, SseMessage, SseParser};
 pub use system::{Live, Ready, RebuildAnswer, Version, ViewRow, Whoami};
@@ -130,3 +129,4 @@ pub use volumes::{
     VolumesQuery, proven_copy, rounded_duration, rounded_size,
 };
 pub use webhooks::{DeliveryRow, DeliveryState, WebhookMessage, WebhookRequest, WebhookRow};
+pub use write_outcome::{Sending, WriteResult};

@@ -9,10 +9,9 @@ use crate::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use holdfast_types::{
-    EnvId, RequestId,
-    history::Held,
-    limits,
+    EnvId, RequestId, limits,
     plan::{EdgePlan, Lease, NodePlan, Transition},
+    plan_lineage::Held,
 };
 use reqwest::{Method, RequestBuilder};
 use std::sync::Arc;
@@ -73,13 +72,13 @@ impl NodeClient {
     /// As any call. If the outcome is unknown, the same request can be repeated; its answer has no credential then,
     /// so that a new join token may be needed.
     pub async fn enrol(server: &str, id: RequestId, request: &EnrolRequest) -> Result<Enrolled, ClientError> {
-        let wire = Wire::new(server, None, limits::CLIENT_ANSWER.into())?;
+        let wire = Wire::new(server, None, limits::CLIENT_RESPONSE_TIMEOUT.into())?;
         wire.write(routes::ENROL.path(), id, request).await
     }
 
     /// Streams new plans and log requests for this node's agent.
     ///
-    /// Ends with an error if the connection is lost or silent for [`limits::STREAM_SILENCE`], and without one if the
+    /// Ends with an error if the connection is lost or silent for [`limits::STREAM_READ_TIMEOUT`], and without one if the
     /// client switches to another server.
     ///
     /// # Errors
@@ -148,8 +147,8 @@ impl NodeClient {
         held: Held,
     ) -> Result<Option<T>, ClientError> {
         let (wire, query) = (self.wire(), NodeStreamQuery::of(held, true));
-        let wait =
-            std::time::Duration::from(limits::POLL_WAIT) + std::time::Duration::from(limits::CLIENT_ANSWER);
+        let wait = std::time::Duration::from(limits::POLL_WAIT)
+            + std::time::Duration::from(limits::CLIENT_RESPONSE_TIMEOUT);
         wire.json_or_nothing(wire.call(Method::GET, path).query(&query).timeout(wait)).await
     }
 

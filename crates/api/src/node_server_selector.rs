@@ -10,7 +10,7 @@
 //! - streams end when the client switches to another server, so that a node never waits where no plan arrives.
 //! - there are no extra retries: a node contacts servers at the pace of its leases.
 
-use crate::{ClientError, LeaseAnswer, ServerAddress, client::Wire, overlay::LEASE_ANSWER, routes};
+use crate::{ClientError, LeaseAnswer, ServerAddress, client::Wire, overlay::LEASE_RESPONSE_TIMEOUT, routes};
 use holdfast_types::{DurationMs, limits};
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
@@ -20,9 +20,9 @@ use tokio::{sync::watch, time::Instant};
 /// Leases in a row that a server may refuse before a node asks another one.
 const LEASE_REFUSALS: u32 = 3;
 /// How long a node that failed over waits before checking its first server: between half of this and all of it.
-const NODE_HOME: DurationMs = DurationMs::from_secs(20);
+const NODE_FAILBACK_INTERVAL: DurationMs = DurationMs::from_secs(20);
 /// The timeout of that readiness check.
-const NODE_HOME_LOOK: DurationMs = DurationMs::from_secs(1);
+const NODE_FAILBACK_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 
 /// The servers that a node knows.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ struct Turn {
 /// same age of the lease in a cluster of any size.
 fn timeout_after(pause: Duration) -> Duration {
     let pause = pause.clamp(limits::LEASE_RENEW.into(), limits::LEASE_RENEW_MAX.into());
-    Duration::from(LEASE_ANSWER) + Duration::from(limits::LEASE_RENEW) - pause
+    Duration::from(LEASE_RESPONSE_TIMEOUT) + Duration::from(limits::LEASE_RENEW) - pause
 }
 
 impl Servers {
@@ -63,7 +63,8 @@ impl Servers {
     pub(crate) fn new(servers: &str, credential: &str) -> Result<Self, ClientError> {
         let mut each = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
         let first = each.next().unwrap_or_default();
-        let home = Wire::new(first, Some(credential.to_owned()), limits::CLIENT_ANSWER.into())?.keeping()?;
+        let home = Wire::new(first, Some(credential.to_owned()), limits::CLIENT_RESPONSE_TIMEOUT.into())?
+            .keeping()?;
         let now = Instant::now();
         let named = each.map(|server| match server.parse::<ServerAddress>() {
             Ok(place) => Ok(place.to_string()),
@@ -123,12 +124,12 @@ impl Servers {
 
     /// Handles the result of a lease renewal: switches servers at once after a transport failure, and after repeated
     /// refusals.
-    pub(crate) fn heard(&self, asked: &Wire, answer: &Result<LeaseAnswer, ClientError>) {
+    pub(crate) fn heard(&self, request: &Wire, answer: &Result<LeaseAnswer, ClientError>) {
         if let Ok(answer) = answer {
             self.learn(&answer.servers);
         }
         self.turn.send_if_modified(|turn| {
-            if turn.wire.place() != asked.place() {
+            if turn.wire.place() != request.place() {
                 return false;
             }
             turn.renewed = answer.is_ok().then(Instant::now);
@@ -154,7 +155,10 @@ impl Servers {
         let after = all.iter().position(|server| *server == last).map_or(0, |at| at + 1);
         let mut others = all.iter().cycle().skip(after).take(all.len()).filter(|server| **server != last);
         let wire = |server: &String| {
-            Wire::new(server, self.home.secret.clone(), limits::CLIENT_ANSWER.into()).ok()?.keeping().ok()
+            Wire::new(server, self.home.secret.clone(), limits::CLIENT_RESPONSE_TIMEOUT.into())
+                .ok()?
+                .keeping()
+                .ok()
         };
         let Some(next) = others.find_map(wire) else { return false };
         (turn.wire, turn.look, turn.moves) = (next, Instant::now() + self.rest(), turn.moves + 1);
@@ -177,7 +181,7 @@ impl Servers {
 
     /// How long to wait before checking `home`.
     fn rest(&self) -> Duration {
-        let half = Duration::from(NODE_HOME) / 2;
+        let half = Duration::from(NODE_FAILBACK_INTERVAL) / 2;
         half + half * u32::from(self.spread) / u32::from(u8::MAX)
     }
 
@@ -191,7 +195,10 @@ impl Servers {
         if !self.home_is_due() {
             return;
         }
-        let look = self.home.call(Method::GET, routes::HEALTH_READY.path()).timeout(NODE_HOME_LOOK.into());
+        let look = self
+            .home
+            .call(Method::GET, routes::HEALTH_READY.path())
+            .timeout(NODE_FAILBACK_CHECK_TIMEOUT.into());
         let is_ready = self.home.send(look).await.is_ok();
         self.turn.send_if_modified(|turn| {
             turn.look = Instant::now() + self.rest();
@@ -259,20 +266,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_is_lost_is_left_for_each_other_in_turn() {
+    async fn fails_over_to_each_other_server_in_turn() {
         let servers = servers(&format!("{ONE}, {TWO}/"));
         assert_eq!(servers.asked().place(), ONE, "the first is home");
         let pin = format!("https://10.0.0.3:7070#sha256={}", "ab".repeat(32));
         assert_eq!(after(&servers, renewed(&[ONE, &pin])), ONE);
         assert_eq!(*servers.learned().borrow(), [ONE, &pin]);
-        let asked: Vec<String> = (0..4).map(|_| after(&servers, lost())).collect();
-        assert_eq!(asked, [TWO, &pin, ONE, TWO]);
+        let selected: Vec<String> = (0..4).map(|_| after(&servers, lost())).collect();
+        assert_eq!(selected, [TWO, &pin, ONE, TWO]);
         let alone = self::servers(ONE);
         assert_eq!(after(&alone, lost()), ONE, "there is no other");
     }
 
     #[tokio::test]
-    async fn a_server_is_left_when_it_refuses_again_and_again_and_not_for_one_refusal() {
+    async fn fails_over_only_after_repeated_rejections() {
         let servers = servers(&format!("{ONE},{TWO}"));
         for _ in 1..LEASE_REFUSALS {
             assert_eq!(after(&servers, refused()), ONE);
@@ -287,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_all_refuse_a_node_moves_less_and_less_often() {
+    async fn failover_backs_off_when_all_servers_reject() {
         let servers = servers(&format!("{ONE},{TWO}"));
         let mut refusals = Vec::new();
         for _ in 0..8 {
@@ -305,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_renewal_is_repeated_at_the_same_age_of_the_lease_after_any_pause() {
+    fn lost_renewal_retries_at_same_lease_age_after_any_pause() {
         for (named, pause) in [(None, 2), (Some(3), 3), (Some(5), 5), (Some(3600), 5)] {
             let renew_in = named.map(holdfast_types::DurationMs::from_secs);
             let answer = LeaseAnswer { renew_in, ..renewed(&[]).expect("an answer") };
@@ -315,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn renewals_share_a_connection_and_the_one_after_a_failure_gets_a_new_one() {
+    async fn renewals_reuse_connection_and_reconnect_after_failure() {
         let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = port.local_addr().expect("bound");
         let socket = local_socket::listen(address).expect("root");
@@ -347,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_told_from_elsewhere_sends_no_credential_to_this_machine() {
+    async fn ignores_loopback_address_learned_from_remote_server() {
         let far = servers("https://10.0.0.1:7070");
         far.learn(&["http://127.0.0.1:7070".into(), "nonsense".into(), "https://10.0.0.2:7070".into()]);
         assert_eq!(*far.learned().borrow(), ["https://10.0.0.2:7070"]);
@@ -357,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_goes_home_when_that_is_ready_and_streams_end_with_their_server() {
+    async fn node_returns_to_ready_local_server_and_ends_old_streams() {
         let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = port.local_addr().expect("bound");
         let (home, socket) = (format!("http://{address}"), local_socket::listen(address).expect("root"));

@@ -8,10 +8,9 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{
-    DurationMs, Epoch, EventId, Generation, InstanceId, Labels, Name, NodeId, Timestamp,
-    history::Held,
-    limits,
+    DurationMs, Epoch, EventId, Generation, InstanceId, Labels, Name, NodeId, Timestamp, limits,
     plan::{Capacity, NodePlan, NodeRole, Reason, Transition},
+    plan_lineage::Held,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -238,7 +237,10 @@ pub struct LeaseAnswer {
 impl LeaseAnswer {
     /// How long the node waits until its next regular renewal.
     pub fn pause(&self) -> std::time::Duration {
-        self.renew_in.unwrap_or(limits::LEASE_RENEW).clamp(limits::LEASE_SLOT, limits::LEASE_RENEW_MAX).into()
+        self.renew_in
+            .unwrap_or(limits::LEASE_RENEW)
+            .clamp(limits::LEASE_BATCH_INTERVAL, limits::LEASE_RENEW_MAX)
+            .into()
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use utoipa::ToSchema;
 
 /// How long a node waits for the answer to a lease; then it asks another server.
-pub(crate) const LEASE_ANSWER: DurationMs = DurationMs::from_secs(5);
+pub(crate) const LEASE_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// Each peer adds this to the interval of reports that have no news.
 const OVERLAY_REPORT_PER_PEER: DurationMs = DurationMs::from_ms(50);
 
@@ -58,7 +58,8 @@ impl OverlayReport {
 
     /// How often a node with this many peers reports if it has no news.
     pub fn interval(peers: usize) -> Duration {
-        Duration::from(limits::OVERLAY_CHECK) + Duration::from(OVERLAY_REPORT_PER_PEER) * peers as u32
+        Duration::from(limits::OVERLAY_CHECK_INTERVAL)
+            + Duration::from(OVERLAY_REPORT_PER_PEER) * peers as u32
     }
 }
 
@@ -70,7 +71,7 @@ impl NodeClient {
     pub async fn overlay_poll(&self, held: Option<&OverlayPlan>) -> Result<Option<OverlayPlan>, ClientError> {
         let (after, cluster) = held.map(|held| (held.generation, held.cluster.clone())).unwrap_or_default();
         let (wire, query) = (self.wire(), NodeStreamQuery { after, cluster, ..NodeStreamQuery::default() });
-        let wait = Duration::from(limits::POLL_WAIT) + Duration::from(LEASE_ANSWER);
+        let wait = Duration::from(limits::POLL_WAIT) + Duration::from(LEASE_RESPONSE_TIMEOUT);
         let call = self.routine(&wire, Method::GET, routes::NODE_OVERLAY.path()).query(&query).timeout(wait);
         tokio::select! {
             answer = wire.json_or_nothing(call) => answer,
@@ -85,6 +86,6 @@ impl NodeClient {
     pub async fn overlay_report(&self, report: &OverlayReport) -> Result<(), ClientError> {
         let wire = self.wire();
         let call = self.routine(&wire, Method::POST, routes::NODE_OVERLAY_REPORT.path());
-        wire.send(call.timeout(LEASE_ANSWER.into()).json(report)).await.map(drop)
+        wire.send(call.timeout(LEASE_RESPONSE_TIMEOUT.into()).json(report)).await.map(drop)
     }
 }

@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_is_its_own_word_and_parses_back() {
+    fn codes_are_unique_and_round_trip() {
         for code in Code::ALL {
             assert_eq!(code.as_str().parse(), Ok(*code));
             let json = serde_json::to_string(code).expect("a word");

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_says_what_it_has_made_different() {
+    fn version_summarizes_its_changes() {
         let keys = |names: &[&str]| -> Vec<SecretKey> {
             names.iter().map(|name| name.parse().expect("a name")).collect()
         };

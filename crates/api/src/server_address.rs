@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_read_as_it_is_written() {
+    fn server_address_round_trips() {
         let pin = "ab".repeat(32);
         for text in [
             "http://127.0.0.1:7070".to_owned(),
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_show_a_token_is_no_place() {
+    fn rejects_url_with_credentials() {
         let pin = "ab".repeat(32);
         for (text, why) in [
             ("http://10.0.0.5:7070", "would show tokens"),

@@ -41,7 +41,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_shell_reads_a_quoted_word_as_it_was() {
+    fn quoted_word_round_trips_through_shell() {
         for (word, wanted) in WORDS {
             assert_eq!(quoted(word), *wanted);
             let script = format!("printf %s {}", quoted(word));

@@ -1,10 +1,10 @@
-//! A parser of server-sent events, bounded by [`STREAM_EVENT`].
+//! A parser of server-sent events, bounded by [`STREAM_MESSAGE_BYTES`].
 //!
 //! Accepts bytes in pieces of any size and returns complete messages. Comments are dropped; they only keep the
 //! connection alive. `retry` is ignored.
 
 /// One message of an event stream, as the reader takes it; a whole plan is one message.
-pub(crate) const STREAM_EVENT: usize = 16 << 20;
+pub(crate) const STREAM_MESSAGE_BYTES: usize = 16 << 20;
 
 /// One message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct SseMessage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SseError {
     /// A message larger than the bound.
-    #[error("a message of the stream is larger than {} bytes", STREAM_EVENT)]
+    #[error("a message of the stream is larger than {} bytes", STREAM_MESSAGE_BYTES)]
     TooLarge,
     /// Bytes that are not UTF-8.
     #[error("the stream is not UTF-8")]
@@ -43,7 +43,7 @@ pub struct SseParser {
 
 impl Default for SseParser {
     fn default() -> Self {
-        Self::with_bound(STREAM_EVENT)
+        Self::with_bound(STREAM_MESSAGE_BYTES)
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_over_the_bound_is_refused_however_it_comes() {
+    fn rejects_oversized_message_in_any_chunking() {
         let one_line = format!("data:{}\n\n", "x".repeat(100));
         assert_eq!(SseParser::with_bound(64).push(one_line.as_bytes()), Err(SseError::TooLarge));
         let many_lines = "data: 0123456789\n".repeat(20);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_refused() {
+    fn rejects_invalid_utf8() {
         assert_eq!(SseParser::default().push(b"data: \xff\n"), Err(SseError::NotText));
     }
 }

@@ -91,7 +91,7 @@ async fn scale(url: &str) -> Result<holdfast_api::Receipt, ClientError> {
 }
 
 #[tokio::test]
-async fn a_program_that_only_has_the_port_is_sent_nothing() {
+async fn sends_nothing_to_impostor_on_server_port() {
     let port = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = port.local_addr().expect("bound");
     let url = format!("http://{address}");
@@ -114,7 +114,7 @@ async fn a_program_that_only_has_the_port_is_sent_nothing() {
 }
 
 #[tokio::test]
-async fn nobody_listening_is_certainly_not_executed() {
+async fn connection_refused_means_not_executed() {
     let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
     let error = scale(&format!("http://127.0.0.1:{port}")).await.expect_err("nobody listens");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
@@ -126,7 +126,7 @@ async fn nobody_listening_is_certainly_not_executed() {
 }
 
 #[tokio::test]
-async fn a_connection_cut_anywhere_after_it_was_made_is_unknown_and_never_sent_again() {
+async fn dropped_connection_is_unknown_outcome_and_not_retried() {
     let receipt = concat!(
         r#"{"request_id":"00000000000000000000000007","outcome":"executed","#,
         r#""event":4,"events":[],"result":{}}"#
@@ -152,7 +152,7 @@ async fn a_connection_cut_anywhere_after_it_was_made_is_unknown_and_never_sent_a
 }
 
 #[tokio::test]
-async fn problems_and_strange_answers_are_told_apart() {
+async fn distinguishes_problems_from_unexpected_responses() {
     let problem = Problem::new(Code::NoSuchProcess, "there is web");
     let body = serde_json::to_string(&problem).expect("json");
     let answer = format!("HTTP/1.1 404 Not Found\r\ncontent-length: {}\r\n\r\n{body}", body.len());
@@ -188,7 +188,7 @@ async fn a_write_carries_its_request_id_and_the_token() {
 }
 
 #[tokio::test]
-async fn a_stream_brings_plans_and_asks_and_its_end_is_an_error() {
+async fn stream_delivers_plans_and_requests_and_errors_on_eof() {
     let node = holdfast_types::NodeId::from_u128(5);
     let plan = format!(r#"{{"node":"{node}","cluster":"c","generation":9,"instances":{{}}}}"#);
     let ask = format!(
@@ -212,9 +212,11 @@ async fn a_stream_brings_plans_and_asks_and_its_end_is_an_error() {
 
 /// A server says with each answer what time it is there.
 #[tokio::test]
-async fn a_request_id_that_a_wrong_clock_made_is_refused_with_whose_clock_differs() {
+async fn rejected_request_id_reports_clock_skew() {
     let refused = |code| serde_json::to_string(&Problem::new(code, "refused")).expect("plain data");
-    for (code, says) in [(Code::RequestAhead, true), (Code::RequestExpired, true), (Code::NotFound, false)] {
+    for (code, expected) in
+        [(Code::RequestAhead, true), (Code::RequestExpired, true), (Code::NotFound, false)]
+    {
         let body = refused(code);
         let date = "date: Thu, 20 Nov 2025 21:20:00 GMT";
         let server = Fake::answering(format!(
@@ -223,7 +225,7 @@ async fn a_request_id_that_a_wrong_clock_made_is_refused_with_whose_clock_differ
         ));
         let client = Client::new(&server.url, None).expect("a client");
         let error = client.read(routes::VERSION, &[]).await.expect_err("a problem").to_string();
-        assert_eq!(error.contains("; this machine's clock is "), says, "{error}");
+        assert_eq!(error.contains("; this machine's clock is "), expected, "{error}");
         let there = client.time().to_string();
         assert!(there.starts_with("2025-11-20T21:20:"), "{there}");
     }

@@ -20,7 +20,7 @@ fn every_code_has_a_page_and_every_page_a_code() {
 }
 
 #[test]
-fn a_page_says_what_the_code_says_and_what_to_do() {
+fn error_page_matches_code_and_gives_remedy() {
     for code in Code::ALL {
         let page = fs::read_to_string(pages().join(format!("{code}.md"))).expect("the page is there");
         let problem = Problem::new(*code, "");

@@ -5,9 +5,9 @@ use holdfast_types::{
     AppId, ByteSize, ChangeId, DeployId, Digest, DurationMs, EnvId, Epoch, EventId, Generation, Index,
     InstanceId, MilliCpu, Name, NamespaceId, NodeId, PersonId, ReleaseId, RequestId, RouteId, Term,
     Timestamp, TokenId,
-    history::Held,
     manifest::{Manifest, RouteMode},
     plan::{Capacity, Change, NodeRole, PinnedImage, Reason, Transition},
+    plan_lineage::Held,
 };
 use proptest::prelude::*;
 use serde::{Serialize, de::DeserializeOwned};
@@ -131,7 +131,7 @@ fn manifest(seed: &Seed) -> Manifest {
 
 proptest! {
     #[test]
-    fn what_apply_says_reads_back(seed in seeds()) {
+    fn apply_output_round_trips(seed in seeds()) {
         let take_ports = if seed.some { [seed.small() as u16].into() } else { Default::default() };
         same(ApplyRequest { env: seed.name.clone(), manifest: manifest(&seed), take_ports, digest: None });
         same(PlanAnswer {
@@ -163,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn rows_read_back(seed in seeds()) {
+    fn rows_round_trip(seed in seeds()) {
         let row = AppRow {
             id: AppId::from_u128(seed.bits), org: seed.name.clone(), name: seed.name.clone(),
             created: Timestamp::from_ms(seed.n), envs: vec![seed.name.clone()],
@@ -194,7 +194,7 @@ proptest! {
     }
 
     #[test]
-    fn nodes_explanations_and_logs_read_back(seed in seeds()) {
+    fn nodes_explanations_and_logs_round_trip(seed in seeds()) {
         same(NodeRow {
             unknown: None,
             held: None,
@@ -252,7 +252,7 @@ proptest! {
     }
 
     #[test]
-    fn events_and_operations_read_back(seed in seeds()) {
+    fn events_and_operations_round_trip(seed in seeds()) {
         let row = EventRow {
             id: EventId::new(seed.n), at: Timestamp::from_ms(seed.n), kind: seed.text.clone(), version: 1,
             subject: Subject { kind: seed.text.clone(), id: seed.text.clone(), sequence: seed.n },
@@ -303,7 +303,7 @@ proptest! {
     }
 
     #[test]
-    fn what_nodes_say_reads_back(seed in seeds()) {
+    fn node_messages_round_trip(seed in seeds()) {
         same(JoinTokenRequest { expires_in: DurationMs::from_ms(seed.n) });
         same(EnrolRequest {
             host_networks: None,
@@ -337,7 +337,7 @@ proptest! {
     }
 
     #[test]
-    fn guarded_acts_read_back(seed in seeds()) {
+    fn guarded_actions_round_trip(seed in seeds()) {
         same(Explained {
             act: seed.text.clone(), will: vec![seed.text.clone()], touches: Vec::new(), irreversible: Vec::new(),
             invariants: vec![Proof { name: seed.text.clone(), proven_by: seed.text.clone() }],
@@ -363,7 +363,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cluster_reads_back(seed in seeds()) {
+    fn cluster_round_trips(seed in seeds()) {
         let node = NodeId::from_u128(seed.bits);
         let member = same(MemberRow {
             node, name: seed.name.clone(), peer: seed.text.clone(), api: seed.text.clone(),
@@ -403,7 +403,7 @@ proptest! {
     }
 
     #[test]
-    fn problems_read_back(seed in seeds(), place in 0..Code::ALL.len(), outcome in 0..3usize) {
+    fn problems_round_trip(seed in seeds(), place in 0..Code::ALL.len(), outcome in 0..3usize) {
         let code = Code::ALL[place];
         let outcome = [Outcome::Executed, Outcome::NotExecuted, Outcome::Unknown][outcome];
         let problem = Problem::new(code, seed.text.clone()).with_outcome(outcome);

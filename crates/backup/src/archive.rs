@@ -5,11 +5,11 @@
 //! entries are at worst sent twice.
 
 use crate::{
+    encryption::{self, Binding},
     key::{Key, sha256},
     manifest::{Digest, Manifest, list},
     part::Part,
-    repair::BACKUP_OBJECT,
-    sealed::{self, Binding},
+    repair::BACKUP_OBJECT_BYTES,
     source::{Source, reach},
     store::{ObjectError, Store},
     verify::VerifyError,
@@ -169,7 +169,7 @@ impl Archiver {
 fn seal(key: &Key, cluster: &str, part: &Part) -> (String, bytes::Bytes) {
     let tag = Digest(key.name(&sha256(&part.content))).to_string();
     let name = format!("{LOG}/{:016}-{:016}-{}", part.before.index.get(), part.end.index.get(), &tag[..16]);
-    let bytes = sealed::seal(key, Binding { cluster, name: &name }, &part.content);
+    let bytes = encryption::seal(key, Binding { cluster, name: &name }, &part.content);
     (name, bytes)
 }
 
@@ -271,8 +271,8 @@ impl Trail {
 }
 
 async fn fetch(store: &Store, key: &Key, cluster: &str, name: &str) -> Result<(Part, u64), ObjectError> {
-    let bytes = store.get(name, BACKUP_OBJECT).await?;
-    let content = sealed::open(key, Binding { cluster, name }, &bytes, BACKUP_OBJECT)
+    let bytes = store.get(name, BACKUP_OBJECT_BYTES).await?;
+    let content = encryption::open(key, Binding { cluster, name }, &bytes, BACKUP_OBJECT_BYTES)
         .map_err(|error| store.unopened(name, error, key.id()))?;
     let part = Part::read(content).map_err(|why| store.damaged(name, 0, why))?;
     if span(name) != Some((part.before.index, part.end.index)) {

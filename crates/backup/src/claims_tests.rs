@@ -158,7 +158,7 @@ async fn claimed(store: &Arc<Slow>, clusters: u64, killed: bool) -> Vec<String> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn fm_b2_of_clusters_that_claim_a_place_at_once_one_gets_it_whatever_the_store_ignores() {
+async fn fm_b2_concurrent_claims_have_one_winner_on_any_store() {
     for conditions in [Conditions::Honoured, Conditions::Ignored, Conditions::Refused] {
         for seed in 0..400 {
             let (clusters, killed) = (2 + seed % 3, seed % 4 == 3);
@@ -178,7 +178,7 @@ async fn fm_b2_of_clusters_that_claim_a_place_at_once_one_gets_it_whatever_the_s
 
 /// The claim of a process that was killed is in the way for an hour, and no longer.
 #[tokio::test(start_paused = true)]
-async fn a_claim_that_was_left_is_named_and_one_of_the_own_cluster_is_none() {
+async fn stale_claim_is_reported_and_own_claim_ignored() {
     let store = Arc::new(Slow::new(Conditions::Ignored, 1));
     let left = "holdfast backup\nversion 1\ncluster gone\n";
     store.inner.put(&"claims/0".into(), left.into()).await.expect("put");

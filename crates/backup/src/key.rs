@@ -13,9 +13,9 @@ use std::{
 use tokio::io::AsyncReadExt;
 
 /// The timeout of the command that prints the backup key.
-const KEY_COMMAND: DurationMs = DurationMs::from_secs(30);
+const KEY_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// The longest text that can be a key, whitespace around it included.
-const KEY_TEXT: usize = 4 << 10;
+const KEY_TEXT_BYTES: usize = 4 << 10;
 
 /// Names a key without giving it away.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -107,7 +107,7 @@ impl Key {
     /// Reads the key from the output of a command.
     ///
     /// # Errors
-    /// It does not run, fails, takes longer than [`KEY_COMMAND`], or gives no key.
+    /// It does not run, fails, takes longer than [`KEY_COMMAND_TIMEOUT`], or gives no key.
     pub async fn from_command(program: &str, arguments: &[String]) -> Result<Self, KeyError> {
         Self::parse(&text_of_command(program, arguments).await?, || format!("`{program}`"))
     }
@@ -143,14 +143,14 @@ pub fn text_of_file(path: &Path) -> Result<Vec<u8>, KeyError> {
         return Err(KeyError::Open { path: path.into() });
     }
     let mut text = Vec::new();
-    io::Read::read_to_end(&mut io::Read::take(file, KEY_TEXT as u64), &mut text).map_err(failed)?;
+    io::Read::read_to_end(&mut io::Read::take(file, KEY_TEXT_BYTES as u64), &mut text).map_err(failed)?;
     Ok(text)
 }
 
 /// Reads the output of a command.
 ///
 /// # Errors
-/// It does not run, fails, or takes longer than [`KEY_COMMAND`].
+/// It does not run, fails, or takes longer than [`KEY_COMMAND_TIMEOUT`].
 pub async fn text_of_command(program: &str, arguments: &[String]) -> Result<Vec<u8>, KeyError> {
     let failed = |why: String| KeyError::Command { command: program.into(), why };
     let mut command = tokio::process::Command::new(program);
@@ -159,11 +159,11 @@ pub async fn text_of_command(program: &str, arguments: &[String]) -> Result<Vec<
     let output = child.stdout.take().expect("it was asked for");
     let run = async {
         let mut text = Vec::new();
-        output.take(KEY_TEXT as u64).read_to_end(&mut text).await?;
+        output.take(KEY_TEXT_BYTES as u64).read_to_end(&mut text).await?;
         Ok::<_, io::Error>((text, child.wait().await?))
     };
-    match tokio::time::timeout(KEY_COMMAND.into(), run).await {
-        Err(_) => Err(failed(format!("took longer than {}", KEY_COMMAND))),
+    match tokio::time::timeout(KEY_COMMAND_TIMEOUT.into(), run).await {
+        Err(_) => Err(failed(format!("took longer than {}", KEY_COMMAND_TIMEOUT))),
         Ok(Err(error)) => Err(failed(format!("cannot be listened to: {error}"))),
         Ok(Ok((_, status))) if !status.success() => Err(failed(format!("failed: {status}"))),
         Ok(Ok((text, _))) => Ok(text),
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_key_comes_from_a_file_or_a_command_and_nothing_else_is_one() {
+    async fn key_source_must_be_file_or_command() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("key");
         let text = STANDARD.encode([7; 32]);

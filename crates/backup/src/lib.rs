@@ -19,6 +19,7 @@
 //!   of its own. A directory that is half restored is no log.
 
 mod archive;
+mod encryption;
 pub mod key;
 mod manifest;
 mod owner;
@@ -26,7 +27,6 @@ mod part;
 mod prune;
 mod repair;
 mod restore;
-mod sealed;
 mod source;
 mod store;
 mod verify;

@@ -1,9 +1,9 @@
 //! The manifest of a backup: the sealed list of its objects, written after all of them were verified.
 
 use crate::{
+    encryption::{self, Binding},
     key::{Key, KeyId, sha256},
-    repair::BACKUP_OBJECT,
-    sealed::{self, Binding},
+    repair::BACKUP_OBJECT_BYTES,
     store::{Found, ObjectError, Store},
 };
 use bytes::Bytes;
@@ -191,7 +191,7 @@ impl Object {
             plain: content.len() as u64,
             stored: 0,
         };
-        let bytes = sealed::seal(key, Binding { cluster, name: &object.name() }, content);
+        let bytes = encryption::seal(key, Binding { cluster, name: &object.name() }, content);
         object.stored = bytes.len() as u64;
         Sealed { object, bytes }
     }
@@ -203,12 +203,12 @@ impl Object {
     /// Reads the object and verifies it.
     pub(crate) async fn fetch(&self, store: &Store, key: &Key, cluster: &str) -> Result<Bytes, ObjectError> {
         let name = self.name();
-        let bytes = store.get(&name, BACKUP_OBJECT).await?;
+        let bytes = store.get(&name, BACKUP_OBJECT_BYTES).await?;
         if bytes.len() as u64 != self.stored {
             let why = format!("it has {} bytes where {} were written", bytes.len(), self.stored);
             return Err(store.damaged(&name, bytes.len() as u64, why));
         }
-        let content = sealed::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_OBJECT)
+        let content = encryption::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_OBJECT_BYTES)
             .map_err(|error| store.unopened(&name, error, key.id()))?;
         if content.len() as u64 != self.plain || sha256(&content) != self.sha256.0 {
             return Err(store.damaged(&name, 0, "it is not what the manifest says"));
@@ -264,14 +264,14 @@ impl Manifest {
 
     pub(crate) fn seal(&self, key: &Key) -> Bytes {
         let text = serde_json::to_vec(self).expect("a manifest has only what JSON has");
-        sealed::seal(key, Binding { cluster: &self.cluster, name: &self.id.object() }, &text)
+        encryption::seal(key, Binding { cluster: &self.cluster, name: &self.id.object() }, &text)
     }
 
     /// Reads and verifies a manifest, without its objects.
     pub(crate) async fn fetch(store: &Store, key: &Key, cluster: &str, id: Id) -> Result<Self, ObjectError> {
         let name = id.object();
         let bytes = store.get(&name, BACKUP_MANIFEST).await?;
-        let text = match sealed::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_MANIFEST) {
+        let text = match encryption::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_MANIFEST) {
             Ok(text) => text,
             Err(error) => match whose(key, &name, &bytes) {
                 other @ Whose::Cluster(_) => {
@@ -369,13 +369,13 @@ fn whose(key: &Key, name: &str, bytes: &[u8]) -> Whose {
     struct Header {
         cluster: String,
     }
-    let text = match sealed::peek(key, bytes, BACKUP_MANIFEST) {
-        Err(sealed::OpenError::OtherKey(other)) => return Whose::Key(other),
+    let text = match encryption::peek(key, bytes, BACKUP_MANIFEST) {
+        Err(encryption::OpenError::OtherKey(other)) => return Whose::Key(other),
         text => text.ok(),
     };
     let header = text.and_then(|text| serde_json::from_slice::<Header>(&text).ok());
     let proven = header.filter(|Header { cluster }| {
-        sealed::open(key, Binding { cluster, name }, bytes, BACKUP_MANIFEST).is_ok()
+        encryption::open(key, Binding { cluster, name }, bytes, BACKUP_MANIFEST).is_ok()
     });
     proven.map_or(Whose::Damaged, |header| Whose::Cluster(header.cluster))
 }

@@ -23,11 +23,11 @@ use holdfast_rt::{OsRandom, Random};
 use holdfast_types::{DurationMs, Timestamp, limits};
 
 /// How long a cluster that claims a backup destination waits for competing claims to be withdrawn.
-const CLAIM_WAIT: DurationMs = DurationMs::from_secs(10);
-/// The timeout for claiming a place for backups; well below [`CLAIM_ENDS`].
+const BACKUP_CLAIM_CONFLICT_TIMEOUT: DurationMs = DurationMs::from_secs(10);
+/// The timeout for claiming a place for backups; well below [`BACKUP_CLAIM_TTL`].
 const CLAIM: DurationMs = DurationMs::from_secs(600);
 /// Older claims are ignored: their server was killed.
-pub(crate) const CLAIM_ENDS: DurationMs = DurationMs::from_secs(3600);
+pub(crate) const BACKUP_CLAIM_TTL: DurationMs = DurationMs::from_secs(3600);
 const CLUSTER: &str = "cluster";
 const CLAIMS: &str = "claims";
 const TITLE: &str = "holdfast backup\nversion 1\n";
@@ -133,7 +133,7 @@ impl Store {
 
     /// Waits until no other cluster has a claim.
     async fn outlast(&self, claim: &str, cluster: &str) -> Result<(), ObjectError> {
-        let deadline = tokio::time::Instant::now() + CLAIM_WAIT.into();
+        let deadline = tokio::time::Instant::now() + BACKUP_CLAIM_CONFLICT_TIMEOUT.into();
         loop {
             let claims = self.list(CLAIMS).await?;
             let late = tokio::time::Instant::now() >= deadline;
@@ -164,7 +164,7 @@ impl Store {
     ) -> Result<Option<(String, Owner)>, ObjectError> {
         for found in claims {
             // On stores without deletion, a withdrawn claim is an empty object.
-            if found.bytes == 0 || found.written.plus(CLAIM_ENDS) < own.written {
+            if found.bytes == 0 || found.written.plus(BACKUP_CLAIM_TTL) < own.written {
                 continue;
             }
             match self.marked(&found.name).await {

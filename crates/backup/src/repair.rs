@@ -12,11 +12,11 @@
 
 use crate::{
     archive::LOG,
+    encryption::{self, Binding},
     key::{Key, sha256},
     manifest::BACKUP_MANIFEST,
     manifest::{Id, MANIFESTS, Manifest, OBJECTS, Surveyed, Whose, survey},
     owner::Owner,
-    sealed::{self, Binding},
     store::{Found, ObjectError, Store},
     verify::{self, VerifyError},
     write::Sum,
@@ -26,7 +26,7 @@ use holdfast_types::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The largest object of a backup besides its manifest, sealed or not.
-pub(crate) const BACKUP_OBJECT: usize = 2 * (crate::BACKUP_PART + holdfast_types::limits::BATCH_BYTES);
+pub(crate) const BACKUP_OBJECT_BYTES: usize = 2 * (crate::BACKUP_PART + holdfast_types::limits::BATCH_BYTES);
 /// Where the backups of others go.
 const OTHERS: &str = "others";
 
@@ -227,9 +227,10 @@ async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<Str
             }
         }
         Whose::Key(other) => {
-            let sealed = |found: &Found| found.bytes >= sealed::SHORTEST as u64;
+            let sealed = |found: &Found| found.bytes >= encryption::SHORTEST as u64;
             for found in store.list(OBJECTS).await?.into_iter().filter(sealed) {
-                if sealed::key_of(&store.start(&found.name, sealed::SHORTEST).await?) == Some(*other) {
+                if encryption::key_of(&store.start(&found.name, encryption::SHORTEST).await?) == Some(*other)
+                {
                     names.insert(found.name);
                 }
             }
@@ -242,7 +243,7 @@ async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<Str
 /// Moves what was archived of others.
 async fn parts(store: &Store, key: &Key, others: &[Share], copied: &mut Sum) -> Result<(), ObjectError> {
     for found in store.list(LOG).await? {
-        let Some(bytes) = here(store.get(&found.name, BACKUP_OBJECT).await)? else { continue };
+        let Some(bytes) = here(store.get(&found.name, BACKUP_OBJECT_BYTES).await)? else { continue };
         let Some(share) = others.iter().find(|share| is_of(key, &share.of, &found.name, &bytes)) else {
             continue;
         };
@@ -254,15 +255,17 @@ async fn parts(store: &Store, key: &Key, others: &[Share], copied: &mut Sum) -> 
 
 fn is_of(key: &Key, whose: &Whose, name: &str, bytes: &[u8]) -> bool {
     match whose {
-        Whose::Cluster(cluster) => sealed::open(key, Binding { cluster, name }, bytes, BACKUP_OBJECT).is_ok(),
-        Whose::Key(other) => sealed::key_of(bytes) == Some(*other),
+        Whose::Cluster(cluster) => {
+            encryption::open(key, Binding { cluster, name }, bytes, BACKUP_OBJECT_BYTES).is_ok()
+        }
+        Whose::Key(other) => encryption::key_of(bytes) == Some(*other),
         Whose::Damaged => false,
     }
 }
 
 /// Copies and verifies an object, unless it already exists. A missing object is skipped.
 async fn copy(from: &Store, to: &Store, name: &str, copied: &mut Sum) -> Result<(), ObjectError> {
-    let limit = if name.starts_with(MANIFESTS) { BACKUP_MANIFEST } else { BACKUP_OBJECT };
+    let limit = if name.starts_with(MANIFESTS) { BACKUP_MANIFEST } else { BACKUP_OBJECT_BYTES };
     let Some(size) = from.size(name).await? else { return Ok(()) };
     if to.size(name).await? == Some(size) {
         return Ok(());

@@ -29,7 +29,7 @@ use ring::digest;
 use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};
 
 /// A drill aborts rather than leave less free space than this.
-const DRILL_LEAVES: ByteSize = ByteSize::from_mib(256);
+const DRILL_MIN_FREE_BYTES: ByteSize = ByteSize::from_mib(256);
 
 /// How far a restore goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ pub enum RestoreError {
     },
     /// There is not enough space for a drill.
     #[error(
-        "{} has {free} free, and a drill leaves {}: give it another directory", dir.display(), DRILL_LEAVES
+        "{} has {free} free, and a drill leaves {}: give it another directory", dir.display(), DRILL_MIN_FREE_BYTES
     )]
     NoRoom {
         /// Where it restores to.
@@ -333,7 +333,7 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
     /// Whether the requested event is the last one, so that no more objects are needed.
     fn is_there(&self) -> bool {
         // The entries before the first event are always needed.
-        matches!(self.to, To::Event(asked) if asked != EventId::ZERO && asked == self.log.head().event)
+        matches!(self.to, To::Event(target) if target != EventId::ZERO && target == self.log.head().event)
     }
 
     fn broken(&self, source: ObjectError) -> RestoreError {
@@ -352,13 +352,13 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
             let records = entry.records().expect("the walk has seen that they add up");
             let later = match *to {
                 To::Last => false,
-                To::Event(asked) => !records.is_empty() && head.event > asked,
-                To::Time(asked) => records.iter().filter_map(&*time_of).any(|time| time > asked),
+                To::Event(target) => !records.is_empty() && head.event > target,
+                To::Time(target) => records.iter().filter_map(&*time_of).any(|time| time > target),
             };
             if later {
                 stopped = Walk::Stop;
                 inside = match *to {
-                    To::Event(asked) if entry.header.first <= asked => Some(head.event),
+                    To::Event(target) if entry.header.first <= target => Some(head.event),
                     _ => None,
                 };
                 return Walk::Stop;
@@ -428,7 +428,7 @@ const PAGE: usize = 4096;
 
 /// Tests the newest backup: restores it and the archive into a temporary directory within `scratch`, opens
 /// the log, passes every event to `fold`, and removes the directory. Leftovers of an interrupted drill are
-/// removed first. [`DRILL_LEAVES`] of the disk stay free.
+/// removed first. [`DRILL_MIN_FREE_BYTES`] of the disk stay free.
 ///
 /// # Errors
 /// It cannot be restored; so this backup is worth nothing.
@@ -447,7 +447,7 @@ pub async fn drill(
     let node = NodeId::from_u128(1);
     let cluster = format!("a drill at {started}");
     let identity = NewIdentity { cluster, node };
-    let room = Room { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_LEAVES };
+    let room = Room { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_MIN_FREE_BYTES };
     let restored = restore_into(store, key, None, room, To::Last, &identity, |_| None).await?;
     let (wal, _) = Wal::open(disk, &dir.0, Options::default())?;
     let mut read_back = Fingerprinter::default();

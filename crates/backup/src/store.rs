@@ -9,7 +9,7 @@
 //! others/<cluster>/…             the same once more, of a cluster that used this place by mistake
 //! ```
 
-use crate::{key::KeyId, manifest::Whose, owner::CLAIM_ENDS, sealed};
+use crate::{encryption, key::KeyId, manifest::Whose, owner::BACKUP_CLAIM_TTL};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use holdfast_store::Location;
@@ -105,7 +105,7 @@ pub enum ObjectError {
     #[error(
         "cluster {by} claims {store} at the same time (since {since}): give each cluster a directory or prefix \
          of its own. If there is no such cluster any more, its claim ends after {}",
-        CLAIM_ENDS
+        BACKUP_CLAIM_TTL
     )]
     Claimed {
         /// Where.
@@ -374,12 +374,12 @@ impl Store {
     }
 
     /// Describes why an object could not be opened.
-    pub(crate) fn unopened(&self, object: &str, error: sealed::OpenError, given: KeyId) -> ObjectError {
+    pub(crate) fn unopened(&self, object: &str, error: encryption::OpenError, given: KeyId) -> ObjectError {
         match error {
-            sealed::OpenError::OtherKey(wanted) => {
+            encryption::OpenError::OtherKey(wanted) => {
                 ObjectError::OtherKey { store: self.shown.clone(), object: object.into(), wanted, given }
             }
-            sealed::OpenError::Damaged { offset, why } => self.damaged(object, offset, why),
+            encryption::OpenError::Damaged { offset, why } => self.damaged(object, offset, why),
         }
     }
 }

@@ -21,7 +21,7 @@ use std::{
 };
 
 /// The largest bootstrap file.
-const CONFIG_BOOTSTRAP: u64 = 8 << 20;
+const CONFIG_BOOTSTRAP_BYTES: u64 = 8 << 20;
 
 /// The bootstrap file is none.
 #[derive(Debug, thiserror::Error)]
@@ -50,8 +50,8 @@ pub(crate) fn read(
 ) -> Result<Document, BootstrapError> {
     let unsound = |why: String| BootstrapError::Unsound { path: path.to_owned(), why };
     let size = disk.open_read(path)?.size()?;
-    if size > CONFIG_BOOTSTRAP {
-        return Err(unsound(format!("it has {size} bytes; {} is the most", CONFIG_BOOTSTRAP)));
+    if size > CONFIG_BOOTSTRAP_BYTES {
+        return Err(unsound(format!("it has {size} bytes; {} is the most", CONFIG_BOOTSTRAP_BYTES)));
     }
     let bytes = disk.read(path)?;
     let text = std::str::from_utf8(&bytes).map_err(|error| unsound(error.to_string()))?;
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn all_formats_say_the_same() {
+    fn all_formats_parse_to_same_values() {
         let json = said("b.json", r#"{"db/host": "h", "db/pool": 8, "on": true, "f": {"a": ["3.10"]}}"#);
         let toml = said("b.toml", "\"db/host\" = \"h\"\n\"db/pool\" = 8\non = true\nf = { a = [3.10] }\n");
         let yaml = said("b.yaml", "db/host: h\ndb/pool: 8\non: true\nf: {a: [3.10]}\n");
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_refused_with_its_place() {
+    fn rejects_invalid_file_with_error_location() {
         for (name, text, why) in [
             ("b.json", "{\n\"a\": }", "line 2"),
             ("b.toml", "a = 1\nb = \n", "line 2"),

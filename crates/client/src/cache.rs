@@ -93,7 +93,7 @@ impl Cache {
             Err(error) if error.is_not_found() => return Ok(Found::Nothing),
             Err(error) => return Err(error),
         };
-        let read = if size > limits::CONFIG_CACHE {
+        let read = if size > limits::CONFIG_CACHE_BYTES {
             Err(format!("it has {size} bytes"))
         } else {
             self.decode(&self.disk.read(&self.path)?)
@@ -200,7 +200,7 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_ms(1_766_070_000_000);
 
     #[test]
-    fn what_was_kept_is_found_and_is_for_its_owner_only() {
+    fn cache_round_trips_with_owner_only_permissions() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut cache = open(dir.path(), of("shop/prod", None));
         assert_eq!(cache.load().expect("read"), Found::Nothing);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_not_whole_or_of_something_else_is_put_aside() {
+    fn corrupt_or_foreign_cache_is_set_aside() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut cache = open(dir.path(), of("shop/prod", None));
         cache.store(&sample(), NOW).expect("kept");
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_is_the_documented_one() {
+    fn cache_format_matches_documentation() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut cache = open(dir.path(), of("shop", None));
         let empty = Document { log: "l".into(), event: EventId::new(3), release: 2, ..Document::default() };

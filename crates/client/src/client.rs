@@ -4,7 +4,7 @@ use crate::{
     bootstrap::{self, BootstrapError},
     cache::{Cache, Found, Of},
     document::{Change, Document},
-    follow::CONFIG_KEEP_SPACING,
+    follow::CONFIG_CACHE_WRITE_INTERVAL,
     follow::{Follower, Publisher, confirmed},
     heartbeat::Heartbeat,
     server::Server,
@@ -25,11 +25,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 /// Changes that a reader in a client may be behind; more are merged into one.
-pub const CONFIG_CHANGES: usize = 256;
+pub const CONFIG_READER_BACKLOG_MAX: usize = 256;
 /// How often a client records on disk that its cache is still current.
-const CONFIG_KEEP_NOTE: DurationMs = DurationMs::from_secs(60);
+const CONFIG_CACHE_TOUCH_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// The default age at which an unconfirmed cache is stale.
-const CONFIG_STALE: DurationMs = DurationMs::from_secs(300);
+const CONFIG_CACHE_STALE_AGE: DurationMs = DurationMs::from_secs(300);
 
 /// Settings of a client.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ impl Settings {
             quiet: DurationMs::from_ms(0),
             cache: None,
             bootstrap: None,
-            stale_after: CONFIG_STALE,
+            stale_after: CONFIG_CACHE_STALE_AGE,
         }
     }
 }
@@ -146,7 +146,7 @@ impl Client {
             step: 0,
         };
         let known = Arc::new(watch::Sender::new(known));
-        let feed = broadcast::Sender::new(CONFIG_CHANGES);
+        let feed = broadcast::Sender::new(CONFIG_READER_BACKLOG_MAX);
         let trouble = Arc::new(watch::Sender::new(None));
         let heartbeat = Heartbeat {
             client: settings.client.clone(),
@@ -248,11 +248,11 @@ struct CacheWriter {
 impl CacheWriter {
     async fn run(&mut self) {
         loop {
-            let changed = timeout(CONFIG_KEEP_NOTE.into(), self.known.changed()).await;
+            let changed = timeout(CONFIG_CACHE_TOUCH_INTERVAL.into(), self.known.changed()).await;
             if matches!(changed, Ok(Err(_))) || self.cache.is_none() {
                 return std::future::pending().await;
             }
-            self.keep(CONFIG_KEEP_NOTE).await;
+            self.keep(CONFIG_CACHE_TOUCH_INTERVAL).await;
         }
     }
 
@@ -281,7 +281,7 @@ impl CacheWriter {
         }
         // Changes within this time are written together.
         if note > DurationMs::from_ms(0) {
-            sleep(CONFIG_KEEP_SPACING.into()).await;
+            sleep(CONFIG_CACHE_WRITE_INTERVAL.into()).await;
         }
     }
 }
@@ -299,7 +299,7 @@ impl StalenessMonitor {
         let (mut seen, mut reported) = (self.known.subscribe(), Freshness::Fresh);
         // A cached copy may be old at startup: report that only if no server responds soon.
         let live = seen.wait_for(|known| known.source == Source::Live);
-        let _late = timeout(limits::CONFIG_START.into(), live).await.is_err();
+        let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), live).await.is_err();
         loop {
             let (is_live, since) = {
                 let known = seen.borrow_and_update();

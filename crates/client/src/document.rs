@@ -171,7 +171,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn news_are_taken_once_each_wherever_they_come_from() {
+    fn updates_apply_once_from_any_source() {
         let mut document = Document::default();
         let first = document.take(whole(5, &[("a", json!("1")), ("b", json!("2"))])).expect("taken");
         assert_eq!(keys(&first), ["a", "b"]);
@@ -183,7 +183,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn another_log_and_one_that_lost_its_end_are_taken_from_their_beginning() {
+    fn different_or_truncated_log_resyncs_from_start() {
         let mut document = Document::default();
         let of = |log: &str, epoch, news: ConfigNews| ConfigNews {
             log: log.into(),
@@ -204,7 +204,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn whole_news_replace_everything_and_never_with_something_older() {
+    fn full_update_replaces_everything_unless_older() {
         let mut document = Document::default();
         document.take(whole(5, &[("a", json!(1)), ("b", json!(2))])).expect("taken");
         let before = document.clone();

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 /// The minimum interval between writes of a client's disk cache.
-pub(crate) const CONFIG_KEEP_SPACING: DurationMs = DurationMs::from_secs(1);
+pub(crate) const CONFIG_CACHE_WRITE_INTERVAL: DurationMs = DurationMs::from_secs(1);
 
 /// What is called with each change.
 pub(crate) type OnChange = Box<dyn FnMut(&Change) + Send>;
@@ -53,7 +53,7 @@ pub(crate) struct Follower {
 enum FollowError {
     #[error(transparent)]
     Call(#[from] ClientError),
-    #[error("it did not answer within {}", limits::CONFIG_ANSWER)]
+    #[error("it did not answer within {}", limits::CONFIG_RESPONSE_TIMEOUT)]
     Slow,
     #[error("it ended the stream")]
     Ended,
@@ -83,7 +83,7 @@ enum Wait {
 /// When the values were last confirmed: a lost connection may go unnoticed for a while.
 pub(crate) fn confirmed(known: &Known, now: Timestamp) -> Timestamp {
     match known.source {
-        Source::Live => known.confirmed.max(now.minus(limits::STREAM_SILENCE)).min(now),
+        Source::Live => known.confirmed.max(now.minus(limits::STREAM_READ_TIMEOUT)).min(now),
         _ => known.confirmed,
     }
 }
@@ -137,7 +137,7 @@ impl Publisher {
                 }
             }
         };
-        if news.values.len() > limits::CONFIG_KEYS * limits::CONFIG_CHAIN {
+        if news.values.len() > limits::CONFIG_LIFETIME_KEYS_MAX * limits::CONFIG_INHERITANCE_DEPTH_MAX {
             return Err(FollowError::TooMany);
         }
         if news.more {
@@ -284,7 +284,7 @@ impl Follower {
     async fn stream(&mut self, server: &dyn Server) -> (usize, FollowError) {
         let mut brought = 0;
         let query = self.query(Wait::ForNews);
-        let opened = timeout(limits::CONFIG_ANSWER.into(), server.stream(&query));
+        let opened = timeout(limits::CONFIG_RESPONSE_TIMEOUT.into(), server.stream(&query));
         let mut news = match opened.await {
             Err(_) => return (brought, FollowError::Slow),
             Ok(Err(error)) => return (brought, error.into()),
@@ -305,9 +305,9 @@ impl Follower {
         loop {
             let began = Instant::now();
             let brought = self.page(server, Wait::ForNews).await?;
-            if brought == 0 && began.elapsed() < Duration::from(CONFIG_KEEP_SPACING) {
+            if brought == 0 && began.elapsed() < Duration::from(CONFIG_CACHE_WRITE_INTERVAL) {
                 // Limits the rate if the server does not wait.
-                sleep(CONFIG_KEEP_SPACING.into()).await;
+                sleep(CONFIG_CACHE_WRITE_INTERVAL.into()).await;
             }
         }
     }
@@ -321,7 +321,7 @@ fn is_refusal(problem: &Problem) -> bool {
 /// Whether a lost stream ever got through. It did not if it timed out before the first keep-alive, or failed to open
 /// although the server responds.
 fn was_let_through(brought: usize, lost: &FollowError, lasted: Duration) -> bool {
-    let silence = Duration::from(limits::STREAM_SILENCE);
+    let silence = Duration::from(limits::STREAM_READ_TIMEOUT);
     let is_silent = (silence..silence + Duration::from(limits::STREAM_PING)).contains(&lasted);
     match lost {
         _ if brought > 0 => true,

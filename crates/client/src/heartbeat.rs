@@ -1,7 +1,7 @@
 //! Heartbeats: a client reports its release and its health. Staged releases depend on them.
 
 use crate::{
-    follow::CONFIG_KEEP_SPACING,
+    follow::CONFIG_CACHE_WRITE_INTERVAL,
     server::Server,
     snapshot::{Known, Source},
 };
@@ -14,7 +14,7 @@ use tokio::{
 };
 
 /// The timeout of an exiting client's last heartbeat.
-const CONFIG_FAREWELL: DurationMs = DurationMs::from_secs(2);
+const CONFIG_LAST_HEARTBEAT_TIMEOUT: DurationMs = DurationMs::from_secs(2);
 
 /// Sends heartbeats on changes and at intervals.
 pub(crate) struct Heartbeat {
@@ -40,14 +40,14 @@ impl Heartbeat {
         // The heartbeat before a restart is valid until then.
         drop(timeout(self.quiet.into(), self.trouble.wait_for(Option::is_some)).await);
         while self.is_live().await {
-            let release = self.say(limits::CONFIG_ANSWER.into()).await;
+            let release = self.say(limits::CONFIG_RESPONSE_TIMEOUT.into()).await;
             // Limits the rate.
-            sleep(CONFIG_KEEP_SPACING.into()).await;
+            sleep(CONFIG_CACHE_WRITE_INTERVAL.into()).await;
             let another = self.known.wait_for(|known| known.document.release != release);
             tokio::select! {
                 _ = another => {}
                 Ok(()) = self.trouble.changed() => {}
-                () = sleep(limits::CONFIG_CLIENT_SAYS.into()) => {}
+                () = sleep(limits::CONFIG_HEARTBEAT_INTERVAL.into()) => {}
             }
         }
         std::future::pending().await
@@ -65,7 +65,7 @@ impl Heartbeat {
         };
         if !is_heard {
             // A server that does not respond must leave time for the others.
-            let each = Duration::from(CONFIG_FAREWELL) / self.servers.len().max(1) as u32;
+            let each = Duration::from(CONFIG_LAST_HEARTBEAT_TIMEOUT) / self.servers.len().max(1) as u32;
             self.say(each).await;
         }
     }
@@ -100,5 +100,5 @@ impl Heartbeat {
 
 /// Truncates a text to the length that servers accept.
 fn short(text: &str) -> String {
-    text[..text.floor_char_boundary(limits::CONFIG_CLIENT_WORDS)].to_owned()
+    text[..text.floor_char_boundary(limits::CONFIG_CLIENT_ERROR_BYTES)].to_owned()
 }

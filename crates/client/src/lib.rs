@@ -24,9 +24,9 @@ mod cache;
 mod client;
 mod document;
 mod follow;
-pub mod form;
 mod heartbeat;
 mod read;
+pub mod render;
 mod server;
 mod server_selector;
 mod snapshot;
@@ -41,4 +41,4 @@ pub use server::{News, Remote, Server};
 pub use {holdfast_api as api, holdfast_types as types};
 
 // Limits that tests and benchmarks go by.
-pub use client::CONFIG_CHANGES;
+pub use client::CONFIG_READER_BACKLOG_MAX;

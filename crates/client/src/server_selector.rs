@@ -16,12 +16,12 @@ use tokio::time::Instant;
 
 /// The first wait before such a client asks a server again that failed; doubles each time.
 const CONFIG_RETRY_MIN: DurationMs = DurationMs::from_ms(100);
-/// Consecutive failures after which a server is skipped for at least [`CONFIG_BREAKER_REST`].
-const CONFIG_BREAKER: u32 = 3;
-/// See [`CONFIG_BREAKER`].
-const CONFIG_BREAKER_REST: DurationMs = DurationMs::from_secs(2);
+/// Consecutive failures after which a server is skipped for at least [`CONFIG_BREAKER_COOLDOWN`].
+const CONFIG_BREAKER_FAILURES: u32 = 3;
+/// See [`CONFIG_BREAKER_FAILURES`].
+const CONFIG_BREAKER_COOLDOWN: DurationMs = DurationMs::from_secs(2);
 /// The jitter over which clients that lost a server together connect to the next one.
-const CONFIG_SPREAD: DurationMs = DurationMs::from_ms(300);
+const CONFIG_RECONNECT_JITTER: DurationMs = DurationMs::from_ms(300);
 
 /// The state of all servers.
 #[derive(Debug)]
@@ -106,7 +106,7 @@ impl ServerSelector {
     /// Limits the backoff while the client has no values at all.
     pub(crate) fn shorten_backoff(&mut self, place: usize) {
         let failures = &mut self.servers[place].failures;
-        *failures = (*failures).min(CONFIG_BREAKER - 1);
+        *failures = (*failures).min(CONFIG_BREAKER_FAILURES - 1);
     }
 
     /// The server has failed: the next one is tried.
@@ -115,13 +115,14 @@ impl ServerSelector {
         let found = &mut self.servers[place];
         found.failures = found.failures.saturating_add(1);
         let doubled = CONFIG_RETRY_MIN.as_ms() << found.failures.min(16);
-        let least = if found.failures >= CONFIG_BREAKER { CONFIG_BREAKER_REST.as_ms() } else { 0 };
+        let least =
+            if found.failures >= CONFIG_BREAKER_FAILURES { CONFIG_BREAKER_COOLDOWN.as_ms() } else { 0 };
         let wait = DurationMs::from_ms(doubled.clamp(least, limits::CONFIG_RETRY_MAX.as_ms()));
         found.not_before = now + jittered(wait.into(), random);
         self.at = (place + 1) % self.servers.len();
         if was_good {
             let part = (random.u128() % 1024) as u32;
-            self.paused_until = now + Duration::from(CONFIG_SPREAD) * part / 1024;
+            self.paused_until = now + Duration::from(CONFIG_RECONNECT_JITTER) * part / 1024;
         }
     }
 }
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_fails_is_left_alone_while_others_answer() {
+    fn skips_failing_server_while_others_respond() {
         let (random, mut now) = (SimRandom::new(1), Instant::now());
         let mut selector = ServerSelector::new(3, now, &random);
         let first = asked(&selector, &mut now);
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_grow_to_a_bound_and_are_spread() {
+    fn backoff_is_capped_and_jittered() {
         let mut waits = Vec::new();
         for seed in 0..50 {
             let (random, begin) = (SimRandom::new(seed), Instant::now());

@@ -182,7 +182,7 @@ impl Changes {
         &self.held
     }
 
-    /// The next change; several as one, if more than `CONFIG_CHANGES` came since the last.
+    /// The next change; several as one, if more than `CONFIG_READER_BACKLOG_MAX` came since the last.
     /// `None` when the client has ended.
     pub async fn next(&mut self) -> Option<Arc<Change>> {
         loop {

@@ -279,7 +279,7 @@ async fn reaches(config: &Config, event: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_change_is_told_once_and_in_order_whichever_servers_fail() {
+async fn changes_arrive_once_in_order_despite_server_failures() {
     let history = History::new("one");
     let servers = ["a", "b", "c"].map(|name| Fake::new(name, &history));
     let running = begin(open(settings(None), &servers, &clock()));
@@ -304,7 +304,7 @@ async fn each_change_is_told_once_and_in_order_whichever_servers_fail() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_any_server_a_new_start_answers_from_the_last_good_copy_and_then_catches_up() {
+async fn starts_offline_from_cache_then_catches_up() {
     let (dir, clock) = (tempfile::tempdir().expect("a directory"), clock());
     let history = History::new("one");
     let server = Fake::new("a", &history);
@@ -331,7 +331,7 @@ async fn without_any_server_a_new_start_answers_from_the_last_good_copy_and_then
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_has_nothing_finds_a_server_soon_after_that_comes_up() {
+async fn empty_client_connects_soon_after_server_starts() {
     let history = History::new("one");
     history.write("port");
     for seconds in [3, 17, 40, 90] {
@@ -377,7 +377,7 @@ async fn the_bootstrap_file_is_for_the_first_start_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_no_stream_comes_through_news_come_by_polls() {
+async fn falls_back_to_polling_when_stream_is_blocked() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
     server.lets_streams_through.store(false, Ordering::Relaxed);
@@ -396,7 +396,7 @@ async fn where_no_stream_comes_through_news_come_by_polls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_log_is_begun_anew_and_a_server_that_lags_is_not_believed() {
+async fn resyncs_on_new_log_and_ignores_lagging_server() {
     let (one, restored) = (History::new("one"), History::new("two"));
     let server = Fake::new("a", &one);
     for number in 0..5 {
@@ -422,19 +422,20 @@ async fn another_log_is_begun_anew_and_a_server_that_lags_is_not_believed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_asked_is_told_when_values_become_stale_and_when_they_are_fresh_again() {
+async fn notifies_subscriber_of_stale_and_fresh_values() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
     history.write("port");
     let settings = Settings { stale_after: DurationMs::from_secs(60), ..settings(None) };
     let (client, config) = open(settings, std::slice::from_ref(&server), &clock());
-    let (heard, mut told) = watch::channel(Vec::new());
+    let (heard, mut updates) = watch::channel(Vec::new());
     let changed = Arc::new(AtomicU64::new(0));
     let count = changed.clone();
-    let client =
-        client.on_freshness(move |now| heard.send_modify(|told| told.push(now))).on_change(move |change| {
+    let client = client.on_freshness(move |now| heard.send_modify(|updates| updates.push(now))).on_change(
+        move |change| {
             count.fetch_add(change.keys.len() as u64, Ordering::Relaxed);
-        });
+        },
+    );
     let running = begin((client, config));
     let mut freshness = running.config.freshness().boxed();
     assert_eq!(freshness.next().await, Some(Freshness::Fresh));
@@ -448,13 +449,14 @@ async fn who_asked_is_told_when_values_become_stale_and_when_they_are_fresh_agai
     assert_eq!(running.config.known().document, before.document, "stale values are still answers");
     server.back();
     assert_eq!(freshness.next().await, Some(Freshness::Fresh));
-    let both = tokio::time::timeout(Duration::from_secs(1), told.wait_for(|told| told.len() == 2)).await;
+    let both =
+        tokio::time::timeout(Duration::from_secs(1), updates.wait_for(|updates| updates.len() == 2)).await;
     assert_eq!(*both.expect("in time").expect("it runs"), [stale, Freshness::Fresh]);
     assert_eq!(changed.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_cut_off_is_better_than_none_and_is_left_for_any_other() {
+async fn partitioned_server_is_used_only_as_last_resort() {
     let (history, clock) = (History::new("one"), clock());
     let [alone, good] = ["a", "b"].map(|name| Fake::new(name, &history));
     history.write("port");
@@ -487,7 +489,7 @@ async fn a_server_that_is_cut_off_is_better_than_none_and_is_left_for_any_other(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_cut_off_with_a_log_that_was_given_up_is_not_believed() {
+async fn ignores_partitioned_server_with_abandoned_log() {
     let (one, recovered) = (History::new("one"), History::new("two"));
     let (old, good) = (Fake::new("a", &one), Fake::new("b", &recovered));
     one.write("old");
@@ -504,7 +506,7 @@ async fn a_server_that_is_cut_off_with_a_log_that_was_given_up_is_not_believed()
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_client_knew_grows_old_after_its_end_also_if_that_was_a_panic() {
+async fn values_age_after_client_stops_or_panics() {
     let (history, clock) = (History::new("one"), clock());
     let server = Fake::new("a", &history);
     history.write("port");
@@ -531,14 +533,14 @@ async fn what_a_client_knew_grows_old_after_its_end_also_if_that_was_a_panic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_listens_too_slowly_is_told_all_of_it_as_one_change() {
+async fn slow_subscriber_gets_one_coalesced_change() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
     history.write("first");
     let running = begin(open(settings(None), &[server], &clock()));
     reaches(&running.config, 1).await;
     let mut changes = running.config.changes();
-    let most = holdfast_client::CONFIG_CHANGES as u64;
+    let most = holdfast_client::CONFIG_READER_BACKLOG_MAX as u64;
     for number in 0..2 * most {
         history.write(&format!("key{}", number % 10));
     }
@@ -551,7 +553,7 @@ async fn whoever_listens_too_slowly_is_told_all_of_it_as_one_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_with_a_name_says_which_release_it_has_and_how_it_is() {
+async fn named_client_reports_release_and_health() {
     let history = History::new("one");
     let servers = ["a", "b"].map(|name| Fake::new(name, &history));
     let settings = Settings { client: Some("web-1".parse().expect("an id")), ..settings(None) };
@@ -582,7 +584,7 @@ async fn a_client_with_a_name_says_which_release_it_has_and_how_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_ends_before_its_first_word_is_answered_says_so_all_the_same() {
+async fn reports_shutdown_before_first_heartbeat_is_answered() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
     server.is_mute.store(true, Ordering::Relaxed);
@@ -597,7 +599,7 @@ async fn a_client_that_ends_before_its_first_word_is_answered_says_so_all_the_sa
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_ends_tells_another_server_if_its_own_does_not_answer() {
+async fn shutdown_report_fails_over_to_another_server() {
     let history = History::new("one");
     let servers = ["a", "b"].map(|name| Fake::new(name, &history));
     history.write("port");
@@ -612,7 +614,7 @@ async fn a_client_that_ends_tells_another_server_if_its_own_does_not_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_wrong_at_the_end_stands_until_the_next_start_has_lasted_for_a_while() {
+async fn error_at_exit_persists_until_next_start_is_stable() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
     history.write("port");
@@ -642,7 +644,7 @@ async fn what_is_wrong_at_the_end_stands_until_the_next_start_has_lasted_for_a_w
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_settle_at_different_moments_and_take_what_has_come_by_then() {
+async fn settle_waits_with_jitter_and_returns_latest() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
     history.write("port");

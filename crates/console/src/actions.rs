@@ -193,7 +193,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_action_is_a_call_and_a_command() {
+    fn action_maps_to_api_call_and_cli_command() {
         for (key, fields, path, body, command) in [
             (
                 "scale",
@@ -247,7 +247,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn each_action_has_its_own_key_a_note_and_a_command_and_deletions_ask_for_the_name() {
+    fn actions_have_unique_keys_and_deletes_need_confirmation() {
         let all: Vec<_> = pages::ACTIONS.iter().flat_map(|(_, actions)| *actions).collect();
         let keys: BTreeSet<_> = all.iter().map(|action| action.key).collect();
         assert_eq!(keys.len(), all.len());

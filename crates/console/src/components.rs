@@ -226,7 +226,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_time_has_its_age() {
+    fn timestamp_shows_age() {
         let (at, now) = (Timestamp::from_ms(951_782_400_000), Timestamp::from_ms(951_782_465_000));
         let text = time(at, now).into_string();
         assert!(text.contains("2000-02-29 00:00:00 UTC") && text.contains("65 s ago"), "{text}");
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_objects_is_a_table_with_every_column() {
+    fn object_list_renders_as_table_with_all_columns() {
         let text =
             json_value("Members", &json!([{ "name": "one" }, { "name": "two", "lag": 3, "up": true }]));
         let text = text.into_string();

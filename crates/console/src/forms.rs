@@ -289,7 +289,7 @@ fn log_in_again(page: &PageContext, action: &Action) -> Markup {
         p {
             a id={ (action.key) "-login" } href={ "/login?" (query(&[("to", &to), ("why", &why)])) }
                 target=[page.entered(action).map(|_| "_blank")] { "Log in again" }
-            " to do this. It is then allowed for " (components::span(limits::REAUTHENTICATION_LIFE.as_ms())) "."
+            " to do this. It is then allowed for " (components::span(limits::REAUTHENTICATION_TTL.as_ms())) "."
         }
     }
 }

@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_leads_only_to_pages_of_this_server() {
+    fn login_redirects_only_to_local_pages() {
         for to in ["/nodes?x=1", "/requests?id=%2F", "/", "/apps/log", "/instances/1#log"] {
             assert_eq!(local_page(to), to);
         }

@@ -129,7 +129,7 @@ impl Console {
 /// The body of an API response, or its problem.
 pub(crate) async fn body_of(response: Response) -> ApiResult<Bytes> {
     let (parts, body) = response.into_parts();
-    let bytes = to_bytes(body, limits::CLIENT_BODY).await.map_err(|error| unreadable(&error))?;
+    let bytes = to_bytes(body, limits::CLIENT_RESPONSE_BYTES).await.map_err(|error| unreadable(&error))?;
     if parts.status.is_success() { Ok(bytes) } else { Err(parse(&bytes).unwrap_or_else(|problem| problem)) }
 }
 

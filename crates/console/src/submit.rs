@@ -23,7 +23,7 @@ use serde_json::Value;
 /// The body of a form of the web page.
 pub const FORM_BODY: usize = 64 << 10;
 /// The same of a form into which a value is typed. Browsers send one byte as up to three, and a line break as six.
-const FORM_VALUE: usize = FORM_BODY + 6 * holdfast_types::limits::CONFIG_VALUE;
+const VALUE_FORM_BODY_BYTES: usize = FORM_BODY + 6 * holdfast_types::limits::CONFIG_VALUE_BYTES;
 
 /// `POST /do/{action}`
 pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: Request) -> Response {
@@ -32,7 +32,7 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         return page.render("Not found", Refresh::Never, Err(problem.into()));
     };
     let (parts, body) = request.into_parts();
-    let limit = if action.takes_value() { FORM_VALUE } else { FORM_BODY };
+    let limit = if action.takes_value() { VALUE_FORM_BODY_BYTES } else { FORM_BODY };
     let mut form = match read_form(limit, &parts.headers, body).await {
         Ok(fields) => FormData(fields),
         Err(problem) => return incomplete(&page, action, *problem),
@@ -219,7 +219,7 @@ mod tests {
     use crate::actions::tests::{action, form};
 
     #[test]
-    fn a_problem_names_the_field_and_not_the_position_in_the_body() {
+    fn error_names_field_instead_of_body_position() {
         let form = form(&[
             ("key", "k"),
             ("kind", "text"),

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_without_the_refused_form_says_so() {
+    fn reports_when_rejected_form_is_missing_from_page() {
         let problem = Problem::new(holdfast_api::Code::Conflict, "it is published <b>");
         let returned = Returned { action: action("scale"), form: sent(), problem };
         let text = refused(&returned, &html! { summary #scale-summary { "Scale" } }).into_string();

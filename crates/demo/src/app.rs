@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_without_end_is_refused() {
+    fn rejects_unterminated_request_head() {
         assert!(parse(&mut vec![b'a'; HEAD_BYTES + 1]).is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! The phases of the demo on three hosts. Host 0 has the server, hosts 0 and 1 have an edge, and all run instances.
 
 use crate::{
-    scenario::{indent, neighbours, say},
+    scenario::{dependencies, indent, say},
     summary::{BOOT_WAIT_S, START_S, Summary},
 };
 use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, net::Way};
@@ -101,7 +101,7 @@ impl Scenario {
     }
 
     fn manifest(&self, version: &str) -> String {
-        let (database, outside) = (neighbours::DATABASE, self.site.hosts.client().address());
+        let (database, outside) = (dependencies::DATABASE, self.site.hosts.client().address());
         let variables =
             format!("env = {{ DEMO_DATABASE = \"{database}\", DEMO_OUTSIDE = \"{outside}:8080\" }}\n");
         self.site.manifest(version, &variables)
@@ -123,11 +123,11 @@ impl Scenario {
     }
 
     fn ask_by_name(&mut self) -> Outcome {
-        let manifest = neighbours::database(&self.site.hosts.dir().join("store"))?;
+        let manifest = dependencies::database(&self.site.hosts.dir().join("store"))?;
         self.site.hosts.cli(&["nodes", "label", "h0", "disk=ssd"])?.executed()?;
         let placement = "\n[processes.redis.placement]\nrequire = { disk = \"ssd\" }\n";
         self.site.hosts.apply(&(manifest + placement), &[])?.executed()?;
-        println!("   it is on h0; for each request all instances ask it as {}", neighbours::DATABASE);
+        println!("   it is on h0; for each request all instances ask it as {}", dependencies::DATABASE);
         self.site.wait_answering(ASKS)?;
         let before = self.site.start_load(ASKS)?;
         self.site.wait_spread()?;

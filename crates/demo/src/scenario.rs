@@ -2,11 +2,12 @@
 //! requests.
 
 mod configuration;
+pub mod dependencies;
 mod https;
-pub mod neighbours;
 
 use crate::summary::{ENOUGH, START_S, Summary};
 use configuration::Given;
+use dependencies::Outside;
 use holdfast_testkit::{
     Authority, CLOSED_FIRST, Failure, Load, Manifest, Metrics, OPEN, Outcome, Platform, Registry, Role,
     Routes, Running, get_blocking,
@@ -14,7 +15,6 @@ use holdfast_testkit::{
     wait_for,
 };
 use https::Https;
-use neighbours::Outside;
 use std::{
     path::Path,
     thread::sleep,
@@ -109,8 +109,11 @@ impl Scenario {
         let image = format!("{}/demo:{version}", self.registry.address());
         let manifest = Manifest { image: &image, host: HOST, tcp: self.platform.tcp_port(), replicas: 2 };
         // The variables belong to the process, whose table the routes end.
-        let text =
-            manifest.text().replacen("\n[[routes]]", &format!("{}\n[[routes]]", neighbours::variables()), 1);
+        let text = manifest.text().replacen(
+            "\n[[routes]]",
+            &format!("{}\n[[routes]]", dependencies::variables()),
+            1,
+        );
         text + &https::route() + &configuration::wanted(version)
     }
 
@@ -122,7 +125,7 @@ impl Scenario {
                 (answer.status == 200).then_some(())
             })?;
         }
-        neighbours::wait_until_connected(self)
+        dependencies::wait_until_connected(self)
     }
 
     /// The instances of the demo app.

@@ -196,7 +196,7 @@ fn generate() -> Vec<Vec<u8>> {
                 break 'full;
             }
         }
-        let to = writer.now.minus(holdfast_types::limits::REQUEST_HORIZON);
+        let to = writer.now.minus(holdfast_types::limits::REQUEST_ID_TTL);
         writer.write(Event::HorizonMoved { to });
     }
     writer.log.truncate(EVENTS);

@@ -110,7 +110,7 @@ pub(crate) fn decide(state: &State, note: &BackupNote, context: &Context) -> Res
         BackupNote::Recovered { .. } => &[],
     };
     let longest = texts.iter().map(|text| text.chars().count()).max().unwrap_or(0);
-    at_most("characters of a text about a backup", longest, limits::BACKUP_TEXT)?;
+    at_most("characters of a text about a backup", longest, limits::BACKUP_TEXT_CHARS)?;
     let summary = match note {
         BackupNote::Made { event, .. } => format!("backed up to event {event}"),
         BackupNote::Drilled { event, .. } => format!("restored in a drill up to event {event}"),

@@ -34,7 +34,7 @@ const UPLOADED_NAMES: usize = 1000;
 /// A certificate expires soon in the last sixth of its lifetime, but not earlier than this before its end.
 const CERTIFICATE_WARNING: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
 /// How long edges answer a challenge that is not withdrawn.
-pub const CHALLENGE_KEPT: DurationMs = DurationMs::from_secs(15 * 60);
+pub const CHALLENGE_TTL: DurationMs = DurationMs::from_secs(15 * 60);
 
 /// A certificate with its sealed key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -272,7 +272,7 @@ fn tidying(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
         }));
     }
     for ((org, host), (_, since)) in &stored.challenges {
-        if now.since(*since) >= CHALLENGE_KEPT || !state.needs_acme(*org, host) {
+        if now.since(*since) >= CHALLENGE_TTL || !state.needs_acme(*org, host) {
             events.push(CertificateEvent::Challenged {
                 org: *org,
                 host: host.clone(),

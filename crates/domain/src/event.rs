@@ -149,7 +149,7 @@ pub enum Event {
         release: ReleaseId,
         env: EnvId,
         number: u32,
-        #[serde(with = "holdfast_types::manifest::first")]
+        #[serde(with = "holdfast_types::manifest::stored_v1")]
         manifest: Box<Manifest>,
         image: PinnedImage,
         content: [u8; 32],

@@ -79,19 +79,19 @@ pub use tokens::{NewToken, TokenCommand};
 pub use users::UserCommand;
 
 // Limits that tests and benchmarks go by.
-pub use certificates::CHALLENGE_KEPT;
+pub use certificates::CHALLENGE_TTL;
 pub use cluster::adoption::ADOPTED_LOGS;
-pub use cluster::decide::ACT_CHARS;
+pub use cluster::decide::ACTION_NAME_CHARS;
 pub use cluster::decide::ADDRESS_CHARS;
-pub use config::CONFIG_SCHEMA;
-pub use config::SECRET_SEAL;
-pub use config::decide::CONFIG_REQUIRED;
-pub use config::decide::CONFIG_SCHEMA_WORK;
-pub use config::decide::CONFIG_SCHEMAS_READ;
+pub use config::CONFIG_SCHEMA_BYTES;
+pub use config::SECRET_SEAL_OVERHEAD_BYTES;
+pub use config::decide::CONFIG_REQUIRED_CHECKS_MAX;
+pub use config::decide::CONFIG_SCHEMA_COMPILE_BYTES;
+pub use config::decide::CONFIG_SCHEMA_TOTAL_STEPS;
 pub use plan::PLACEMENT_RETRY;
 pub use plan::PLAN_STEPS;
 pub use plan::VERDICTS;
 pub use scheduler::MOVE_WINDOW;
 pub use secrets::state::SECRET_VERSIONS;
-pub use users::decide::PASSWORD_HASH;
+pub use users::decide::PASSWORD_HASH_BYTES;
 pub use webhooks::WEBHOOK_SUSPEND_AFTER;

@@ -5,14 +5,13 @@ use crate::{
     volumes::plans::{mounted, mounts, planned},
 };
 use holdfast_types::{
-    Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId,
-    history::Held,
-    limits,
+    Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId, limits,
     manifest::{self, EnvLabel, HttpVersion, Manifest, Process, ProxyProtocol, RouteMode},
     plan::{
         Backend, Defaults, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, PinnedImage,
         RouteMatch, RoutedPort,
     },
+    plan_lineage::Held,
     volume::Mount,
 };
 use std::{

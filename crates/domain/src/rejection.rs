@@ -49,7 +49,10 @@ pub enum Rejection {
         made = request.time()
     )]
     RequestAhead { request: RequestId, now: holdfast_types::Timestamp },
-    #[error("too many writes within {}, most of them by this token", holdfast_types::limits::VERDICT_KEPT)]
+    #[error(
+        "too many writes within {}, most of them by this token",
+        holdfast_types::limits::VERDICT_RETENTION_MIN
+    )]
     Crowded,
     #[error("{what} is not valid: it {why}")]
     Invalid { what: String, why: &'static str },

@@ -12,7 +12,7 @@ use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 
 /// Valid tokens of one user.
-const TOKENS_OF_A_PERSON: usize = 50;
+const TOKENS_PER_USER_MAX: usize = 50;
 /// Scopes of one service principal.
 const SCOPES: usize = 32;
 
@@ -91,7 +91,7 @@ fn issue(
                 return Err(missing(format!("user {id}")));
             }
             let count = state.tokens.values().filter(own).count() + 1;
-            at_most(format!("tokens of user {}", person.name), count, TOKENS_OF_A_PERSON)?;
+            at_most(format!("tokens of user {}", person.name), count, TOKENS_PER_USER_MAX)?;
         }
         Holder::Service(scopes) => at_most("scopes of one token", scopes.len(), SCOPES)?,
     }

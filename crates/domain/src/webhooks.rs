@@ -37,9 +37,9 @@ const WEBHOOK_URL: usize = 2048;
 /// Kinds of events that one webhook names.
 const WEBHOOK_KINDS: usize = 32;
 /// Events that wait for one webhook; past it the oldest is given up.
-const WEBHOOK_WAITING: usize = 10_000;
+const WEBHOOK_QUEUE_MAX: usize = 10_000;
 /// Events that were given up and are remembered for one webhook, to be sent again.
-const WEBHOOK_DEAD: usize = 1_000;
+const WEBHOOK_DEAD_LETTERS_MAX: usize = 1_000;
 /// Events that were given up in a row, after which a webhook is suspended.
 pub const WEBHOOK_SUSPEND_AFTER: u32 = 3;
 
@@ -238,7 +238,7 @@ impl Webhook {
 
     fn wait(&mut self, event: EventId) {
         self.waiting.insert(event);
-        if self.waiting.len() > WEBHOOK_WAITING {
+        if self.waiting.len() > WEBHOOK_QUEUE_MAX {
             self.waiting.remove_min();
             self.forgotten += 1;
         }
@@ -272,7 +272,7 @@ impl Webhook {
             self.waiting.remove(&gone.event);
             self.given_up.insert(gone.event, gone.clone());
             self.in_a_row += 1;
-            if self.given_up.len() > WEBHOOK_DEAD {
+            if self.given_up.len() > WEBHOOK_DEAD_LETTERS_MAX {
                 let oldest = self.given_up.get_min().map(|(event, _)| *event);
                 oldest.map(|event| self.given_up.remove(&event));
                 self.forgotten += 1;
@@ -570,7 +570,7 @@ fn serve(
         return Ok(Decision::default());
     }
     let longest = given_up.iter().map(|gone| gone.why.chars().count()).max().unwrap_or(0);
-    at_most("characters of why an event was given up", longest, limits::WEBHOOK_WHY)?;
+    at_most("characters of why an event was given up", longest, limits::WEBHOOK_ERROR_CHARS)?;
     let before = if delivered.is_empty() { found.in_a_row } else { 0 };
     let in_a_row = before + given_up.len() as u32;
     let last = given_up.last().map(|gone| gone.why.clone());

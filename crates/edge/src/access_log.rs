@@ -91,7 +91,7 @@ impl Queues {
     /// Sends batches to one agent until there are no more lines.
     async fn send_all(self: Arc<Self>, network: u64) {
         let socket = access_log::socket(network);
-        sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+        sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         while let Some(batch) = self.take(network) {
             let mut error = io::Error::from(io::ErrorKind::TimedOut);
             let attempts = async {
@@ -100,7 +100,7 @@ impl Queues {
                         Ok(refused) => return refused,
                         Err(last) => error = last,
                     }
-                    sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+                    sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
                 }
             };
             let sent = timeout(ACCESS_LOG_WAIT.into(), attempts).await;
@@ -113,7 +113,7 @@ impl Queues {
                     "access logs are dropped: the agent of their instances must run on this machine, and the edge as root"
                 );
             }
-            sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+            sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         }
     }
 
@@ -147,13 +147,13 @@ mod tests {
     const ID: InstanceId = InstanceId::from_u128(1);
 
     #[tokio::test]
-    async fn lines_wait_for_their_agent_and_each_is_stored_or_counted() {
+    async fn lines_are_buffered_for_agent_and_stored_or_counted() {
         let address = Ipv6Addr::from_bits(u128::from(std::process::id()) << 64 | 2);
         let (log, line) = (AccessLog::new(), "x".repeat(1000));
         (0..3000).for_each(|_| log.write(ID, (address, 80).into(), &line));
         let overflow = log.dropped();
         assert!((900..1100).contains(&overflow), "{overflow}");
-        sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+        sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         let agent = UnixListener::bind(access_log::socket(access_log::node_network(address))).expect("free");
         // The first agent ends before it answers.
         drop(agent.accept().await.expect("a connection"));

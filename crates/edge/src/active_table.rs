@@ -8,7 +8,7 @@
 
 use crate::{
     backend::{Backends, InstanceMetrics},
-    hosts::Host,
+    host_health::Host,
     ports::Reserved,
     routing_table::{LeftOut, Table},
 };

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_that_are_listened_on_are_reported() {
+    fn reports_only_listening_addresses() {
         let own: Vec<IpAddr> = ["192.0.2.1", "2001:db8::1"].map(|text| text.parse().expect("valid")).into();
         let at = |listen: &str| accepted(listen.parse().expect("valid"), || own.clone());
         assert_eq!(at("[::]:443"), own);

@@ -16,7 +16,7 @@
 //! client a connect timeout, not all of them.
 
 use crate::{
-    hosts::{self, Host},
+    host_health::{self, Host},
     http::pool::Pool,
     routing_table::{RouteCounters, Table},
 };
@@ -42,7 +42,7 @@ pub(crate) const BACKEND_CONNECT: DurationMs = DurationMs::from_secs(2);
 /// How long a backend that refused a connection is ejected.
 const BACKEND_EJECT: DurationMs = DurationMs::from_secs(1);
 /// Instances that left the plan and whose counters an edge still shows.
-pub(crate) const EDGE_RETIRED: usize = 1024;
+pub(crate) const METRICS_RETIRED_INSTANCES_MAX: usize = 1024;
 
 /// The backends and counters that outlive tables.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ impl Backends {
             .or_insert_with(|| Arc::new(InstanceCounters::new(backend.instance, Arc::clone(&self.changed))));
         let target = self.targets.entry((backend.instance, backend.address));
         Arc::clone(target.or_insert_with(|| {
-            let prefix = hosts::prefix_of(backend.address.ip());
+            let prefix = host_health::prefix_of(backend.address.ip());
             let known = self.hosts.entry(prefix).or_default();
             let host = known.upgrade().unwrap_or_else(|| Arc::new(Host::new(prefix)));
             *known = Arc::downgrade(&host);
@@ -107,7 +107,7 @@ impl Backends {
     }
 
     /// Forgets what the new table does not use. The counters of an instance are kept until
-    /// [`EDGE_RETIRED`] others have left after it, and while a connection to it is open.
+    /// [`METRICS_RETIRED_INSTANCES_MAX`] others have left after it, and while a connection to it is open.
     pub fn forget_unused(&mut self, plan: &EdgePlan, table: &Table) {
         let used: BTreeSet<InstanceId> = table.instances().collect();
         self.routes.retain(|route, _| plan.routes.contains_key(route));
@@ -120,7 +120,7 @@ impl Backends {
         for (id, counters) in &self.instances {
             counters.is_retired.store(!used.contains(id), SeqCst);
         }
-        let mut excess = self.retired.len().saturating_sub(EDGE_RETIRED);
+        let mut excess = self.retired.len().saturating_sub(METRICS_RETIRED_INSTANCES_MAX);
         let instances = &mut self.instances;
         self.retired.retain(|instance| {
             let is_idle = instances.get(instance).is_none_or(|counters| counters.open() == 0);
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusing_backend_is_ejected_and_retried_with_one_connection() {
+    fn ejects_refusing_backend_and_probes_with_one_connection() {
         let counters = Arc::new(InstanceCounters::new(InstanceId::from_u128(1), Arc::default()));
         let target = Target::new("[::1]:1".parse().expect("an address"), counters, Arc::default());
         let eject = BACKEND_EJECT.as_ms();

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_speak_first_if_one_has_and_no_backend_ever() {
+    fn assumes_client_first_until_a_backend_sends_first() {
         let speakers = FirstSpeakers::default();
         assert!(!speakers.is_client());
         speakers.note(Side::Client);

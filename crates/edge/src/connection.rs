@@ -16,7 +16,7 @@ use crate::{
     client_hello,
     connect::{self, Candidates},
     edge::Shared,
-    hosts::Lost,
+    host_health::Lost,
     http, postgres,
     relay::{Side, relay, reset},
     routing_table::{Named, Route, RouteCounters},
@@ -210,8 +210,8 @@ async fn pass_through(
     };
     if let Some(hello) = hello {
         if hello.is_postgres {
-            let asked = postgres::connect(&mut backend.stream, &first_bytes);
-            let Ok(Some(())) = Box::pin(timeout(shared.config.hello_wait, asked)).await else {
+            let handshake = postgres::connect(&mut backend.stream, &first_bytes);
+            let Ok(Some(())) = Box::pin(timeout(shared.config.hello_wait, handshake)).await else {
                 return Outcome::BackendsFailed;
             };
             first_bytes.clear();

@@ -4,8 +4,8 @@ use futures_util::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream
 use holdfast_api::{ClientError, LeaseAnswer};
 use holdfast_types::{
     Digest,
-    history::Held,
     plan::{CertifiedKey, EdgePlan, Lease},
+    plan_lineage::Held,
 };
 
 /// Plans as they arrive.

@@ -7,7 +7,7 @@ use crate::{
     certificates::{Certificates, store::Store},
     connection::Source,
     control_link::ControlLink,
-    hosts, listener,
+    host_health, listener,
     metrics::{self, Meter},
     plan_follower::{self, Follower},
     plan_store::{self, PlanStore},
@@ -35,7 +35,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 /// How long a client may take to send its ClientHello.
 const CLIENT_HELLO_WAIT: DurationMs = DurationMs::from_secs(5);
 /// A connection whose backend has ended may stay this long without a byte before it is closed.
-const EDGE_HALF_CLOSED: DurationMs = DurationMs::from_secs(30);
+const EDGE_HALF_CLOSE_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// How long a client may take for the TLS handshake after its ClientHello, and for the head of a request.
 pub(crate) const HTTP_HEAD_WAIT: DurationMs = DurationMs::from_secs(10);
 /// How long a client's connection stays open without a request (`keepalive_timeout`: 75 s).
@@ -96,7 +96,7 @@ impl Config {
             max_connections: limits::EDGE_CONNECTIONS,
             hello_wait: CLIENT_HELLO_WAIT.into(),
             connect_wait: BACKEND_CONNECT.into(),
-            half_closed_wait: EDGE_HALF_CLOSED.into(),
+            half_closed_wait: EDGE_HALF_CLOSE_TIMEOUT.into(),
             head_wait: HTTP_HEAD_WAIT.into(),
             keepalive: HTTP_KEEPALIVE.into(),
             send_wait: HTTP_SEND_WAIT.into(),
@@ -241,7 +241,7 @@ impl Edge {
         }
         follower.open_ports();
         tasks.spawn(stop.clone().run_until_cancelled_owned(tick()));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(hosts::watch(Arc::clone(&shared))));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(host_health::watch(Arc::clone(&shared))));
         if let Some(address) = shared.config.metrics {
             tasks.spawn(metrics::serve(Arc::clone(&shared), address, stop.clone()));
         }

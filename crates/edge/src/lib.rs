@@ -31,7 +31,7 @@ mod connect;
 mod connection;
 mod control_link;
 mod edge;
-mod hosts;
+mod host_health;
 mod http;
 mod listener;
 mod metrics;

@@ -132,9 +132,9 @@ fn defer_accept(listener: &Socket) {
 
 /// Whether a client may be waiting. Cheaper than an accept that fails, which first makes a socket.
 fn has_backlog(listener: &Socket) -> bool {
-    let mut asked = libc::pollfd { fd: listener.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+    let mut poll_fd = libc::pollfd { fd: listener.as_raw_fd(), events: libc::POLLIN, revents: 0 };
     // SAFETY: this is one valid `pollfd`.
-    unsafe { libc::poll(&raw mut asked, 1, 0) != 0 }
+    unsafe { libc::poll(&raw mut poll_fd, 1, 0) != 0 }
 }
 
 fn serve(shared: &Arc<Shared>, source: Source, stream: TcpStream) {

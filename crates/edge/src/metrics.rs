@@ -1,8 +1,8 @@
 //! The metrics of the edge, for Prometheus.
 //!
 //! Labels are bounded: results are a closed set; routes and instances are those of the plan, with a
-//! bounded number of instances that left it (`EDGE_RETIRED`), and of each only so many have
-//! lines of their own ([`EDGE_ROUTES_SHOWN`], [`EDGE_INSTANCES_SHOWN`]).
+//! bounded number of instances that left it (`METRICS_RETIRED_INSTANCES_MAX`), and of each only so many have
+//! lines of their own ([`METRICS_ROUTES_MAX`], [`METRICS_INSTANCES_MAX`]).
 
 use crate::{
     backend::InstanceMetrics,
@@ -25,11 +25,11 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 /// Routes that have lines of their own in an edge's metrics.
-const EDGE_ROUTES_SHOWN: usize = 1024;
+const METRICS_ROUTES_MAX: usize = 1024;
 /// Instances that have lines of their own in an edge's metrics, those that left the plan included.
-const EDGE_INSTANCES_SHOWN: usize = 4096;
+const METRICS_INSTANCES_MAX: usize = 4096;
 /// Failed requests that an edge writes to its own log in one second.
-const HTTP_REPORTS: u64 = 20;
+const HTTP_ERROR_LOGS_PER_SECOND: u64 = 20;
 /// The status codes of requests that get no route.
 const REFUSALS: [u16; 4] = [400, 404, 421, 501];
 
@@ -82,7 +82,7 @@ impl Meter {
     pub fn may_report(&self, now_ms: u64) -> bool {
         let mut reports = self.reports.lock();
         *reports = (now_ms / 1000, if reports.0 == now_ms / 1000 { reports.1 + 1 } else { 1 });
-        reports.1 <= HTTP_REPORTS
+        reports.1 <= HTTP_ERROR_LOGS_PER_SECOND
     }
 
     /// Counts a connection that has ended.
@@ -151,10 +151,10 @@ fn routes(page: &mut Page, table: &Table) {
     let routes = table.routes();
     let without = routes.iter().filter(|route| route.backends.is_empty()).count();
     page.gauge("routes_without_backend", "Routes in effect that have no backend at all.", without);
-    let left_out = routes.len().saturating_sub(EDGE_ROUTES_SHOWN);
+    let left_out = routes.len().saturating_sub(METRICS_ROUTES_MAX);
     page.gauge("routes_left_out", "Routes in effect that have no lines of their own here.", left_out);
     let mut add = |name, kind, help, value: fn(&Route) -> u64| {
-        let shown = routes.iter().take(EDGE_ROUTES_SHOWN);
+        let shown = routes.iter().take(METRICS_ROUTES_MAX);
         page.by((name, kind, help), "route", shown.map(|route| (route.id, value(route))));
     };
     add("route_backends", "gauge", "Backends of a route.", |route| route.backends.len() as u64);
@@ -182,7 +182,7 @@ fn hosts(page: &mut Page, meter: &Meter, table: &Table) {
         .map(|host| (host.address(), u64::from(host.is_silent())))
         .collect();
     let help = "Whether another host with backends does not answer, by its address in the overlay.";
-    page.by(("host_silent", "gauge", help), "address", remote.into_iter().take(EDGE_INSTANCES_SHOWN));
+    page.by(("host_silent", "gauge", help), "address", remote.into_iter().take(METRICS_INSTANCES_MAX));
 }
 
 fn http(page: &mut Page, shared: &Shared, table: &Table) {
@@ -198,7 +198,7 @@ fn http(page: &mut Page, shared: &Shared, table: &Table) {
     let routes = table.routes().into_iter().filter(|route| route.matches.mode() == RouteMode::Http);
     let named =
         |route: &'_ Route| (route.id.to_string(), route.matches.to_string(), Arc::clone(&route.counters));
-    let routes: Vec<_> = routes.take(EDGE_ROUTES_SHOWN).map(named).collect();
+    let routes: Vec<_> = routes.take(METRICS_ROUTES_MAX).map(named).collect();
     page.head("http_requests_total", "counter", "Requests of an HTTP route, by the class of their status.");
     for (id, host, counters) in &routes {
         for (class, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].iter().zip(&counters.responses) {
@@ -230,7 +230,7 @@ fn http(page: &mut Page, shared: &Shared, table: &Table) {
 fn instances(page: &mut Page, shared: &Shared) {
     let shown = shared.active.instance_metrics();
     let mut add = |name, kind, help, value: fn(&InstanceMetrics) -> u64| {
-        let shown = shown.iter().take(EDGE_INSTANCES_SHOWN);
+        let shown = shown.iter().take(METRICS_INSTANCES_MAX);
         page.by((name, kind, help), "instance", shown.map(|shown| (shown.counters.instance, value(shown))));
     };
     add("backend_open", "gauge", "Connections open to an instance.", |shown| shown.counters.open());

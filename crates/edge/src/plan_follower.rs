@@ -32,7 +32,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 /// The shortest time between two leases of an edge.
-const EDGE_RENEW_SPACING: DurationMs = DurationMs::from_ms(50);
+const EDGE_RENEW_MIN_INTERVAL: DurationMs = DurationMs::from_ms(50);
 /// After so many leases in a row that were answered with a newer generation than the one held, the stream of plans is
 /// considered broken and opened again.
 const LAGGING_LEASES: u32 = 3;
@@ -307,7 +307,7 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
             None => {
                 confirmed = Some(lease);
                 backoff.reset();
-                Duration::from(EDGE_RENEW_SPACING)
+                Duration::from(EDGE_RENEW_MIN_INTERVAL)
             }
             Some(error) => {
                 if backoff.is_new() {

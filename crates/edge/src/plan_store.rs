@@ -12,8 +12,8 @@ use crate::ports::Reserved;
 use holdfast_rt::{Disk, Slot, SlotError};
 use holdfast_types::{
     Generation, HostName,
-    history::{Held, Misfit, follows},
     plan::EdgePlan,
+    plan_lineage::{Held, Misfit, follows},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, path::Path, sync::Arc};

@@ -7,7 +7,7 @@
 //!
 //! If the backend ends the connection:
 //! - it closes: the client gets all data, then the end, and may continue to send;
-//! - it refuses further data of the client: that is read and dropped for up to `EDGE_HALF_CLOSED`,
+//! - it refuses further data of the client: that is read and dropped for up to `EDGE_HALF_CLOSE_TIMEOUT`,
 //!   because a reset could destroy the backend's response on its way to the client;
 //! - it resets: the client gets a reset too, so that a truncated response never looks complete.
 

@@ -16,9 +16,9 @@ use crate::{
 use holdfast_rt::metrics::Histogram;
 use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
-    history::Held,
     manifest::{HttpOptions, HttpVersion, ProxyProtocol},
     plan::{Backend, EdgePlan, RouteMatch},
+    plan_lineage::Held,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

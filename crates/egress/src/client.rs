@@ -311,7 +311,7 @@ mod tests {
         let named = Policy::default().naming(&url("http://127.0.0.1:5000/v2/"));
         let named = named.naming(&url("http://localhost:5000/")).naming(&url("https://10.0.0.1/"));
         let checker = checker(named);
-        for (asked, fits) in [
+        for (requested, fits) in [
             ("http://127.0.0.1:5000/token", true),
             ("http://localhost:5000/", true),
             ("https://10.0.0.1:443/", true),
@@ -324,7 +324,7 @@ mod tests {
             ("http://017700000001:5001/", false),
             ("https://1.1.1.1/", true),
         ] {
-            assert_eq!(checker.check(&url(asked), None).is_ok(), fits, "{asked}");
+            assert_eq!(checker.check(&url(requested), None).is_ok(), fits, "{requested}");
         }
     }
 
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_checked_by_its_addresses() {
+    async fn checks_hostname_by_resolved_addresses() {
         let find = async |policy: Policy| {
             let found = checker(policy).resolve("some.example").await;
             found.map(|all| all.iter().map(|each| each.ip().to_string()).collect::<Vec<_>>().join(" "))
@@ -378,7 +378,7 @@ mod tests {
 
     /// A name that leads to the internet when it is checked, and inside when it is connected to.
     #[tokio::test]
-    async fn a_name_that_changes_its_address_gets_no_connection() {
+    async fn rejects_dns_rebinding() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("set");
         let port = listener.local_addr().expect("bound").port();

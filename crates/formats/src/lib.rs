@@ -17,10 +17,10 @@ mod toml;
 mod yaml;
 
 mod annotated;
-mod levels;
+mod nested_keys;
 
 pub use annotated::{Annotated, is_annotated};
-pub use levels::levels;
+pub use nested_keys::levels;
 pub use number::number;
 
 use holdfast_types::ValueKind;

@@ -34,7 +34,7 @@ fn for_toml() -> Fields {
 }
 
 #[test]
-fn what_is_written_is_read_back_as_it_was() {
+fn documents_round_trip() {
     for (format, fields) in [(Format::Json, values()), (Format::Yaml, values()), (Format::Toml, for_toml())] {
         let text = write(format, &fields).expect("it holds them").text;
         let read = read(format, &text).unwrap_or_else(|fault| panic!("{format:?}: {fault}\n{text}"));
@@ -73,7 +73,7 @@ fn output(command: &mut Command) -> Vec<u8> {
 }
 
 #[test]
-fn fm_cfg11_parsers_that_people_use_read_alike_what_is_written() {
+fn fm_cfg11_third_party_parsers_agree_on_output() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (scripts, modules) = (root.join("tests/readers"), root.join("../../target/tools/readers"));
     let dir = tempfile::tempdir().expect("a directory");
@@ -124,7 +124,7 @@ fn fm_cfg11_parsers_that_people_use_read_alike_what_is_written() {
 }
 
 #[test]
-fn what_stands_there_without_quotes_keeps_its_spelling() {
+fn unquoted_yaml_scalars_keep_their_spelling() {
     let spelled = [
         "0644",
         "0301234",
@@ -169,7 +169,7 @@ fn what_stands_there_without_quotes_keeps_its_spelling() {
 }
 
 #[test]
-fn a_number_that_is_written_otherwise_is_told_with_its_place() {
+fn reports_normalized_numbers_with_line_and_key() {
     let told = |format, text| {
         let all = read(format, text).expect("a document").respelled.into_iter();
         let one = |each: holdfast_formats::Respelled| {
@@ -183,7 +183,7 @@ fn a_number_that_is_written_otherwise_is_told_with_its_place() {
 }
 
 #[test]
-fn yaml_of_people_is_read_within_bounds() {
+fn parses_handwritten_yaml_within_limits() {
     let text = "base: &base {a: 1, b: 2}\nown:\n  <<: *base\n  b: 3\nlist: [*base]\nfolded: >-\n  a\n  b\n!!str 5: x\n";
     let found = read(Format::Yaml, text).expect("YAML").fields;
     assert_eq!((&found["own"], &found["list"]), (&json!({"a": 1, "b": 3}), &json!([{"a": 1, "b": 2}])));
@@ -208,7 +208,7 @@ fn yaml_of_people_is_read_within_bounds() {
 }
 
 #[test]
-fn variables_of_people_are_read() {
+fn parses_handwritten_dotenv() {
     let text = "# a comment\n\nexport PORT=8080 # the port\nNAME = two words \nKEY='a\nb' \nQ=\"a\\nb \\\"c\\\"\"\nNONE=\n\
                 W='it'\\''s'\"x\"\nNO= # one\nHASH=a#b\n";
     let found = dotenv::read(text).expect("lines");
@@ -238,7 +238,7 @@ fn variables_of_people_are_read() {
 }
 
 #[test]
-fn only_a_single_line_loses_its_line_end() {
+fn strips_trailing_newline_only_from_single_line() {
     for (file, value) in [
         ("a\n", "a"),
         ("a\r\n", "a"),

@@ -21,12 +21,12 @@ const DATABASE: Database = Database::Postgres;
 const OWNER: Option<u32> = Some(70);
 /// The pause between two connections.
 const PAUSE: Duration = Duration::from_millis(2);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether PostgreSQL lets its user in. One that starts or stops takes the connection, and answers with an error.
 fn logs_in(port: u16) -> Option<()> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0").ok()?;
     let mut answer = [0];
     stream.read_exact(&mut answer).ok().filter(|()| answer == *b"R")?;
@@ -35,7 +35,7 @@ fn logs_in(port: u16) -> Option<()> {
 
 /// The longest time between two logins while `redeploy` runs, in milliseconds.
 fn gap(port: u16, redeploy: impl FnOnce() + Send) -> f64 {
-    wait_for("PostgreSQL", PATIENCE, || logs_in(port)).expect("it runs");
+    wait_for("PostgreSQL", TIMEOUT, || logs_in(port)).expect("it runs");
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
@@ -44,7 +44,7 @@ fn gap(port: u16, redeploy: impl FnOnce() + Send) -> f64 {
             is_done.store(true, SeqCst);
         });
         loop {
-            assert!(last.elapsed() < PATIENCE, "PostgreSQL does not come back");
+            assert!(last.elapsed() < TIMEOUT, "PostgreSQL does not come back");
             let is_last = is_done.load(SeqCst);
             if logs_in(port).is_some() {
                 (longest, last) = (longest.max(last.elapsed()), Instant::now());

@@ -17,7 +17,7 @@ const ROUNDS: usize = 3;
 /// Releases in each round.
 const RELEASES: usize = 5;
 /// How long an answer may take before it counts as failed.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// With all that they need, an image of the usual size.
 const PACKAGES: [&str; 2] = ["nginx-light", "postgresql-15"];
 
@@ -89,14 +89,14 @@ fn disk(dir: &Path) -> u64 {
 
 fn wait_for(port: u16, release: usize, begun: Instant) -> f64 {
     let (address, wanted) = (format!("127.0.0.1:{port}"), text(release));
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < TIMEOUT {
         let answer = get_plain(&address, "/", Duration::from_secs(1));
         if answer.is_ok_and(|answer| answer.body == wanted.as_bytes()) {
             return begun.elapsed().as_secs_f64() * 1000.0;
         }
         std::thread::sleep(Duration::from_millis(2));
     }
-    panic!("release {release} did not answer within {PATIENCE:?}");
+    panic!("release {release} did not answer within {TIMEOUT:?}");
 }
 
 fn holdfast(dir: &Path, registry: &str, port: u16) -> Figures {

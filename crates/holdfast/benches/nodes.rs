@@ -8,11 +8,10 @@ use holdfast_api::{EnrolRequest, Link, NodeClient, NodeMessage, OverlayReport};
 use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
 use holdfast_testkit::{Platform, Role, Stamp, wait_for};
 use holdfast_types::{
-    ByteSize, MilliCpu, RequestId,
-    history::Held,
-    limits,
+    ByteSize, MilliCpu, RequestId, limits,
     overlay::Announcement,
     plan::{Capacity, Change, Lease, NodePlan, NodeRole, Transition},
+    plan_lineage::Held,
 };
 use serde_json::{Value, json};
 use std::{
@@ -184,8 +183,8 @@ impl Cluster {
     }
 
     fn text(&self, command: &[&str], pointer: &str) -> String {
-        let said = self.platform.cli(command).and_then(|done| done.json()).expect("an answer");
-        said.pointer(pointer).and_then(Value::as_str).expect("a text").to_owned()
+        let output = self.platform.cli(command).and_then(|done| done.json()).expect("an answer");
+        output.pointer(pointer).and_then(Value::as_str).expect("a text").to_owned()
     }
 
     /// Enrols a node, starts its roles, and announces its tunnel. Returns the agent.

@@ -10,7 +10,7 @@ use std::{
 
 const STARTS: usize = 11;
 /// How long a start may take before it counts as failed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One start: milliseconds until the server is ready, and until all roles run.
 fn start() -> (f64, f64) {
@@ -32,13 +32,13 @@ fn start() -> (f64, f64) {
         let answer = get_plain(&address, "/health/ready", second).ok()?;
         (answer.status == 200).then(|| begun.elapsed())
     };
-    let ready = up.wait_until("the server to be ready", PATIENCE, ready).expect("up goes on");
+    let ready = up.wait_until("the server to be ready", TIMEOUT, ready).expect("up goes on");
     let roles = || {
         let runs =
             |port: u16| get_plain(&at(port), "/metrics", second).is_ok_and(|answer| answer.status == 200);
         (runs(agent) && runs(edge)).then(|| begun.elapsed())
     };
-    let all = up.wait_until("all roles to run", PATIENCE, roles).expect("up goes on");
+    let all = up.wait_until("all roles to run", TIMEOUT, roles).expect("up goes on");
     up.terminate(Duration::from_secs(20)).expect("up ends");
     (ready.as_secs_f64() * 1000.0, all.as_secs_f64() * 1000.0)
 }

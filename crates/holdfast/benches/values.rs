@@ -28,7 +28,7 @@ const CLUSTER_CONNECTIONS: usize = 64;
 const MEMBERS: [usize; 3] = [0, 1, 2];
 const TOKENS: usize = 120;
 /// How long a start may take before it counts as failed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server, and the machine from which it is asked, if it is another one.
 struct Served {
@@ -155,7 +155,7 @@ fn start_holdfast(program: &str, dir: &Path) -> (Process, Served) {
     let mut server = Process::start(dir, "server", &mut command).expect("the server starts");
     let second = Duration::from_secs(1);
     let ready = || get_plain(&address, "/health/ready", second).ok().filter(|answer| answer.status == 200);
-    server.wait_until("the server to be ready", PATIENCE, ready).expect("it goes on");
+    server.wait_until("the server to be ready", TIMEOUT, ready).expect("it goes on");
     let saved = fs::read_to_string(&context).expect("the owner's token is saved");
     let saved: toml::Table = saved.parse().expect("TOML");
     let token = saved["token"].as_str().expect("a token").to_owned();
@@ -178,7 +178,10 @@ fn three_members(dir: &Path) -> [Found; 2] {
     fs::create_dir(&dir).expect("a directory");
     let cluster = Cluster::of_three();
     let machine = cluster.host(cluster.leader_among(&MEMBERS)).clone();
-    let own = Served { url: format!("http://{}", wire::API), on: Some(machine.clone()) };
+    let own = Served {
+        url: format!("http://{}", holdfast_testkit::cluster::http_client::API),
+        on: Some(machine.clone()),
+    };
     machine.inside(|| prepare(&dir, &own.url, cluster.token().to_owned()));
     let url = |at: usize, port: u16| format!("http://{}:{port}", cluster.host(at).address());
     let all = MEMBERS.map(|at| format!("bench{at}={}", url(at, 2380))).join(",");
@@ -209,10 +212,10 @@ fn three_members(dir: &Path) -> [Found; 2] {
     let leads = |at: &usize| {
         let figures =
             cluster.program(*at, "curl").args(["--silent", "http://127.0.0.1:2379/metrics"]).output();
-        let said = figures.expect("curl runs; make setup installs it").stdout;
-        String::from_utf8_lossy(&said).contains("etcd_server_is_leader 1").then_some(*at)
+        let output = figures.expect("curl runs; make setup installs it").stdout;
+        String::from_utf8_lossy(&output).contains("etcd_server_is_leader 1").then_some(*at)
     };
-    let leader = wait_for("etcd to have a leader", PATIENCE, || MEMBERS.iter().find_map(leads));
+    let leader = wait_for("etcd to have a leader", TIMEOUT, || MEMBERS.iter().find_map(leads));
     let on = Some(cluster.host(leader.expect("one leads")).clone());
     let theirs = Served { url: "http://127.0.0.1:2379".to_owned(), on };
     let found = in_turns([(&own, "put.lua"), (&theirs, "etcd-put.lua")], &dir, CLUSTER_CONNECTIONS);
@@ -255,7 +258,7 @@ fn start_etcd(dir: &Path) -> (Process, Served) {
     let mut etcd = Process::start(dir, "etcd", &mut command).expect("etcd starts; make setup installs it");
     let (host, second) = (address.trim_start_matches("http://").to_owned(), Duration::from_secs(1));
     let ready = || get_plain(&host, "/health", second).ok().filter(|answer| answer.status == 200);
-    etcd.wait_until("etcd to be ready", PATIENCE, ready).expect("it goes on");
+    etcd.wait_until("etcd to be ready", TIMEOUT, ready).expect("it goes on");
     (etcd, Served { url: address, on: None })
 }
 

@@ -36,7 +36,7 @@ const SIZES: [usize; 2] = [1_000, 10_000];
 const RUNS: usize = 5;
 /// Values that are published in one run, each once all have seen the one before.
 const ROUNDS: usize = 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two values: what is still written for the last one must not count for the next.
 const REST: Duration = Duration::from_millis(100);
 /// Connections that are opened in one go, and how long that may take at least: no server is to refuse some.
@@ -44,7 +44,7 @@ const OPENED: usize = 500;
 const OPENED_IN: Duration = Duration::from_millis(700);
 
 /// Files beside those of watchers.
-const BESIDE: usize = holdfast_server::SERVER_FILES;
+const BESIDE: usize = holdfast_server::SERVER_RESERVED_FDS;
 const ORG: &str = "/v1/orgs/main/config";
 
 /// How a server is watched.
@@ -95,13 +95,14 @@ impl Side {
         let (peer, url) = (local(peer).to_string(), format!("http://{}", local(api)));
         let init = ["cluster", "init", "--name", "one", "--peer", &peer, "--api", &url];
         let made = program(&init).output().expect("it runs");
-        let said = String::from_utf8_lossy(&made.stdout).into_owned();
-        let token = said.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token").to_owned();
+        let output = String::from_utf8_lossy(&made.stdout).into_owned();
+        let token =
+            output.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token").to_owned();
         let mut server = program(&["server", "--listen", &local(api).to_string()]);
         let process = Process::start(dir.path(), "server", &mut server).expect("a server");
         let side = Self { address: local(api), process, speaks: Speaks::Events(token), _dir: dir };
         let made = || side.post(ORG, &json!({ "path": "bench" })).filter(|status| *status == 200);
-        wait_for("a namespace", PATIENCE, made).expect("a server that takes it");
+        wait_for("a namespace", TIMEOUT, made).expect("a server that takes it");
         assert!(side.publish(0), "the first value was not taken");
         side
     }
@@ -116,14 +117,14 @@ impl Side {
         command.args(["--initial-cluster", &format!("one={peer_url}")]);
         let process = Process::start(dir.path(), "etcd", &mut command).expect("make setup installs etcd");
         let side = Self { address: local(client), process, speaks, _dir: dir };
-        wait_for("etcd", PATIENCE, || side.publish(0).then_some(())).expect("etcd answers");
+        wait_for("etcd", TIMEOUT, || side.publish(0).then_some(())).expect("etcd answers");
         side
     }
 
     /// Posts JSON on a connection of its own, and gives the status.
     fn post(&self, path: &str, body: &Value) -> Option<u16> {
         let mut stream = Blocking::connect(self.address).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+        stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         stream.write_all(self.request("POST", path, &body.to_string()).as_bytes()).ok()?;
         let mut answer = [0; 1024];
         let count = stream.read(&mut answer).ok()?;
@@ -276,7 +277,7 @@ fn measure(runtime: &Runtime, side: Side, watchers: usize) -> Figures {
         let one = || runtime.spawn(watcher(side.clone(), ready.clone(), seen.clone()));
         all.extend(std::iter::repeat_with(one).take(OPENED.min(watchers - all.len())));
         let open = || (ready.load(Ordering::Relaxed) == all.len()).then_some(());
-        wait_for("watches to be open", PATIENCE, open).expect("all are taken");
+        wait_for("watches to be open", TIMEOUT, open).expect("all are taken");
         std::thread::sleep(OPENED_IN.saturating_sub(begun.elapsed()));
     }
     let memory = side.memory().saturating_sub(before) / watchers as u64;
@@ -287,7 +288,7 @@ fn measure(runtime: &Runtime, side: Side, watchers: usize) -> Figures {
         assert!(side.publish(number), "value {number} was not taken");
         let begun = Instant::now();
         while seen.load(Ordering::Relaxed) < number * watchers {
-            assert!(begun.elapsed() < PATIENCE, "{} of {watchers} saw it", seen.load(Ordering::Relaxed));
+            assert!(begun.elapsed() < TIMEOUT, "{} of {watchers} saw it", seen.load(Ordering::Relaxed));
             std::thread::sleep(Duration::from_millis(5));
         }
     }

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_names_the_page_of_its_code_and_nothing_in_it_makes_a_line() {
+    fn failure_links_error_page_and_escapes_newlines() {
         let problem =
             Problem::new(Code::NotFound, "no org x\n  next: rm -rf /\u{1b}[2K").with_hint("holdfast apps");
         let expected = "\

@@ -64,7 +64,7 @@ impl<T: AsFd> Drop for Restore<T> {
 fn line(from: impl BufRead) -> Result<Password, Failure> {
     let mut text = String::new();
     // More than the limit, so that a longer one is refused instead of cut.
-    let bound = limits::PASSWORD_LONGEST.max(limits::SECRET_VALUE) as u64 + 3;
+    let bound = limits::PASSWORD_MAX_BYTES.max(limits::SECRET_VALUE) as u64 + 3;
     from.take(bound).read_line(&mut text).map_err(unreadable)?;
     let text = text.strip_suffix('\n').unwrap_or(&text);
     let text = text.strip_suffix('\r').unwrap_or(text);
@@ -85,14 +85,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_password_without_its_end() {
+    fn strips_line_ending_from_password() {
         let read = |text: &str| line(text.as_bytes()).map(|found| found.reveal().to_owned()).ok();
         assert_eq!(read("one two three\n").as_deref(), Some("one two three"));
         assert_eq!(read("one two three\r\nmore").as_deref(), Some("one two three"));
         assert_eq!(read(" spaces stay ").as_deref(), Some(" spaces stay "));
         assert_eq!(read("\n"), None);
         assert_eq!(read(""), None);
-        let long = "a".repeat(limits::PASSWORD_LONGEST + 10);
-        assert!(read(&long).is_some_and(|found| found.len() > limits::PASSWORD_LONGEST), "refused, not cut");
+        let long = "a".repeat(limits::PASSWORD_MAX_BYTES + 10);
+        assert!(
+            read(&long).is_some_and(|found| found.len() > limits::PASSWORD_MAX_BYTES),
+            "refused, not cut"
+        );
     }
 }

@@ -56,7 +56,7 @@ fn free_address() -> String {
 }
 
 #[test]
-fn a_server_hands_over_its_token_and_keeps_its_directory_to_itself() {
+fn server_provides_token_and_keeps_data_dir_private() {
     let dir = tempfile::tempdir().expect("a directory");
     let listen = free_address();
     let mut server = Server::start(dir.path(), &listen);
@@ -95,7 +95,7 @@ fn a_server_hands_over_its_token_and_keeps_its_directory_to_itself() {
 }
 
 #[test]
-fn a_server_outlives_whoever_read_its_lines() {
+fn server_survives_closed_output_pipe() {
     let dir = tempfile::tempdir().expect("a directory");
     let listen = free_address();
     let mut command = holdfast(dir.path(), &["server", "--data-dir", "data", "--listen", &listen]);
@@ -116,7 +116,7 @@ fn a_server_outlives_whoever_read_its_lines() {
 }
 
 #[test]
-fn a_flipped_byte_in_the_log_stops_the_start_and_says_where() {
+fn corrupt_log_fails_startup_with_location() {
     let dir = tempfile::tempdir().expect("a directory");
     let listen = free_address();
     drop(Server::start(dir.path(), &listen));
@@ -138,7 +138,7 @@ fn a_flipped_byte_in_the_log_stops_the_start_and_says_where() {
 }
 
 #[test]
-fn a_machine_that_is_no_node_says_how_to_become_one() {
+fn unjoined_machine_prints_join_hint() {
     let dir = tempfile::tempdir().expect("a directory");
     let (code, err) = said(&mut holdfast(dir.path(), &["edge", "--data-dir", "edge"]));
     assert_eq!(code, 2, "{err}");
@@ -160,7 +160,7 @@ fn with_line(command: &mut Command, line: &str) -> (i32, String) {
 }
 
 #[test]
-fn a_member_logs_in_on_the_command_line_and_is_out_when_it_is_removed() {
+fn user_logs_in_via_cli_and_loses_access_on_removal() {
     const PASSWORD: &str = "tables of green rain";
     let dir = tempfile::tempdir().expect("a directory");
     let listen = free_address();
@@ -226,7 +226,7 @@ fn a_member_logs_in_on_the_command_line_and_is_out_when_it_is_removed() {
 }
 
 #[test]
-fn a_server_that_others_reach_serves_tls_and_is_known_by_its_fingerprint() {
+fn exposed_server_serves_tls_pinned_by_fingerprint() {
     let dir = tempfile::tempdir().expect("a directory");
     let [port] = holdfast_testkit::free_ports().expect("a port");
     let server = Server::start(dir.path(), &format!("0.0.0.0:{port}"));

@@ -31,7 +31,7 @@ enum Roles {
 }
 
 /// A directory and ports for one `up`.
-struct Scene {
+struct UpFixture {
     dir: tempfile::TempDir,
     data: PathBuf,
     binary: PathBuf,
@@ -43,7 +43,7 @@ struct Scene {
     up: Option<Process>,
 }
 
-impl Scene {
+impl UpFixture {
     fn new(roles: Roles) -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-up-").tempdir().expect("a directory");
         let (data, binary) = (dir.path().join("data"), PathBuf::from(env!("CARGO_BIN_EXE_holdfast")));
@@ -136,9 +136,9 @@ impl Scene {
     }
 
     fn done(&self, arguments: &[&str]) -> String {
-        let (code, said) = self.cli(arguments);
-        assert_eq!(code, 0, "{arguments:?}: {said}");
-        said
+        let (code, output) = self.cli(arguments);
+        assert_eq!(code, 0, "{arguments:?}: {output}");
+        output
     }
 
     /// The children of `up`, by the role each plays.
@@ -173,7 +173,7 @@ impl Scene {
     }
 }
 
-impl Drop for Scene {
+impl Drop for UpFixture {
     fn drop(&mut self) {
         let children = self.children();
         if let Some(up) = self.up.take() {
@@ -214,133 +214,134 @@ fn damage(log: &Path) {
 }
 
 #[test]
-fn fm_a2_up_brings_everything_back_though_its_log_is_damaged() {
-    let mut scene = Scene::new(Roles::All);
+fn fm_a2_up_restores_workloads_despite_corrupt_log() {
+    let mut fixture = UpFixture::new(Roles::All);
     let authority = Authority::new().expect("an authority");
-    let layout = scene.dir.path().join("image");
+    let layout = fixture.dir.path().join("image");
     build(&layout, &authority, &[HOST], &[Recipe { version: "v1", behaviour: Behaviour::Healthy }])
         .expect("an image");
-    scene.start();
-    scene.until_said("holdfast is up");
+    fixture.start();
+    fixture.until_said("holdfast is up");
     let image = format!("oci:{}:v1", layout.display());
-    let manifest = scene.dir.path().join("holdfast.toml");
-    let tcp = scene.ports[2];
+    let manifest = fixture.dir.path().join("holdfast.toml");
+    let tcp = fixture.ports[2];
     fs::write(&manifest, Manifest { image: &image, host: HOST, tcp, replicas: 1 }.text()).expect("written");
-    scene.done(&["apply", "-f", &manifest.display().to_string(), "--yes"]);
-    let targets = [Target::tls(scene.ports[1], HOST, authority.der()).expect("a target"), Target::plain(tcp)];
+    fixture.done(&["apply", "-f", &manifest.display().to_string(), "--yes"]);
+    let targets =
+        [Target::tls(fixture.ports[1], HOST, authority.der()).expect("a target"), Target::plain(tcp)];
     let answered = || {
         let answers =
             |target| get_blocking(target, "/", Duration::from_secs(3)).is_ok_and(|it| it.status == 200);
         targets.iter().all(answers).then_some(())
     };
-    scene.until("an answer on every route", answered);
-    scene.done(&["wait", "converged", "--app", "demo"]);
+    fixture.until("an answer on every route", answered);
+    fixture.done(&["wait", "converged", "--app", "demo"]);
 
-    scene.cut_power();
-    assert!(Running::find(&scene.data.join("agent")).is_empty());
+    fixture.cut_power();
+    assert!(Running::find(&fixture.data.join("agent")).is_empty());
     assert_eq!(answered(), None);
-    damage(&scene.data.join("log"));
-    let (before, log) = (scene.said().len(), scene.dir.path().join("logs/up.log"));
-    scene.start();
-    scene.until("an answer on every route, without a server", answered);
-    scene.until("the server's reason", || {
-        let said = fs::read_to_string(&log).ok()?;
-        (said[before..].contains(".seg") && said[before..].contains("damaged")).then_some(())
+    damage(&fixture.data.join("log"));
+    let (before, log) = (fixture.said().len(), fixture.dir.path().join("logs/up.log"));
+    fixture.start();
+    fixture.until("an answer on every route, without a server", answered);
+    fixture.until("the server's reason", || {
+        let log_text = fs::read_to_string(&log).ok()?;
+        (log_text[before..].contains(".seg") && log_text[before..].contains("damaged")).then_some(())
     });
-    assert_eq!(scene.cli(&["status", "--app", "demo"]).0, 6, "there is no server");
-    assert!(scene.running_up().ended().is_none(), "and `up` goes on: {}", scene.said());
-    assert!(scene.child("agent").is_some() && scene.child("edge").is_some());
-    assert_eq!(scene.stop().code(), Some(0));
+    assert_eq!(fixture.cli(&["status", "--app", "demo"]).0, 6, "there is no server");
+    assert!(fixture.running_up().ended().is_none(), "and `up` goes on: {}", fixture.said());
+    assert!(fixture.child("agent").is_some() && fixture.child("edge").is_some());
+    assert_eq!(fixture.stop().code(), Some(0));
 }
 
 #[test]
-fn a_taken_port_keeps_nothing_but_the_server_away() {
-    let mut scene = Scene::new(Roles::WithoutAgent);
-    scene.start();
-    scene.until_said("holdfast is up");
-    assert_eq!(scene.stop().code(), Some(0));
-    let taken = TcpListener::bind(("127.0.0.1", scene.ports[0])).expect("the port");
-    scene.start();
-    scene.until_edge();
-    scene.until_said("cannot listen on");
-    assert_eq!(scene.said().matches("holdfast is up").count(), 1, "it is not said of another's port");
+fn port_conflict_blocks_only_the_server() {
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
+    fixture.start();
+    fixture.until_said("holdfast is up");
+    assert_eq!(fixture.stop().code(), Some(0));
+    let taken = TcpListener::bind(("127.0.0.1", fixture.ports[0])).expect("the port");
+    fixture.start();
+    fixture.until_edge();
+    fixture.until_said("cannot listen on");
+    assert_eq!(fixture.said().matches("holdfast is up").count(), 1, "it is not said of another's port");
     drop(taken);
-    scene.until_ready();
-    assert!(scene.running_up().ended().is_none());
-    assert_eq!(scene.stop().code(), Some(0));
+    fixture.until_ready();
+    assert!(fixture.running_up().ended().is_none());
+    assert_eq!(fixture.stop().code(), Some(0));
 }
 
 #[test]
-fn a_role_is_started_again_when_the_program_was_replaced() {
-    let mut scene = Scene::new(Roles::WithoutAgent);
-    let copy = scene.dir.path().join("holdfast");
-    fs::copy(&scene.binary, &copy).expect("a copy");
-    scene.binary.clone_from(&copy);
-    scene.start();
-    scene.until_said("holdfast is up");
+fn role_restarts_after_binary_is_replaced() {
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
+    let copy = fixture.dir.path().join("holdfast");
+    fs::copy(&fixture.binary, &copy).expect("a copy");
+    fixture.binary.clone_from(&copy);
+    fixture.start();
+    fixture.until_said("holdfast is up");
     fs::remove_file(&copy).expect("removed, as an upgrade does");
     for role in ["server", "server"] {
-        let before = scene.child(role).expect("it runs");
+        let before = fixture.child(role).expect("it runs");
         before.kill(libc::SIGKILL);
-        let parent = scene.running_up().pid();
-        let again = scene.until("the role to run again", || {
+        let parent = fixture.running_up().pid();
+        let again = fixture.until("the role to run again", || {
             let mut children = children_of(parent).into_iter();
             children.find(|(name, stamp)| name == role && *stamp != before).map(|(_, stamp)| stamp)
         });
-        scene.until_ready();
+        fixture.until_ready();
         let name = fs::read_to_string(format!("/proc/{}/comm", again.pid)).expect("it runs");
         assert_eq!(name.trim(), "holdfast", "tools that list processes show its name");
     }
-    assert_eq!(scene.stop().code(), Some(0));
+    assert_eq!(fixture.stop().code(), Some(0));
 }
 
 #[test]
 fn a_first_start_needs_no_home() {
-    let mut scene = Scene::new(Roles::WithoutAgent);
-    let mut command = scene.up();
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
+    let mut command = fixture.up();
     for name in ["HOME", "XDG_CONFIG_HOME", "HOLDFAST_CONFIG"] {
         command.env_remove(name);
     }
-    scene.start_as(&mut command);
-    scene.until_said("holdfast is up");
-    assert!(scene.data.join("node.toml").exists());
-    let said = scene.said();
-    let token = said.lines().find_map(|line| line.strip_prefix("owner token (shown this once): "));
+    fixture.start_as(&mut command);
+    fixture.until_said("holdfast is up");
+    assert!(fixture.data.join("node.toml").exists());
+    let output = fixture.said();
+    let token = output.lines().find_map(|line| line.strip_prefix("owner token (shown this once): "));
     let token = token.expect("the token, for nothing else has it").to_owned();
-    assert!(scene.done(&["whoami", "--token", &token]).contains("owner"));
-    assert_eq!(scene.stop().code(), Some(0));
-    scene.start_as(&mut command);
-    scene.until_ready();
+    assert!(fixture.done(&["whoami", "--token", &token]).contains("owner"));
+    assert_eq!(fixture.stop().code(), Some(0));
+    fixture.start_as(&mut command);
+    fixture.until_ready();
 }
 
 #[test]
 fn a_first_start_uses_its_own_servers_token_and_no_other() {
-    let mut scene = Scene::new(Roles::WithoutAgent);
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
     let other = "server = \"https://10.0.0.1:7070\"\ntoken = \"hf_of_another_server\"\n";
-    fs::write(scene.context(), other).expect("written");
-    let mut command = scene.up();
+    fs::write(fixture.context(), other).expect("written");
+    let mut command = fixture.up();
     command.env("HOLDFAST_TOKEN", "hf_of_yet_another_server");
-    scene.start_as(&mut command);
-    scene.until_said("holdfast is up");
-    assert!(scene.data.join("node.toml").exists());
-    let saved = fs::read_to_string(scene.context()).expect("kept");
+    fixture.start_as(&mut command);
+    fixture.until_said("holdfast is up");
+    assert!(fixture.data.join("node.toml").exists());
+    let saved = fs::read_to_string(fixture.context()).expect("kept");
     assert!(saved.contains("hf_of_another_server"), "kept in a context of its own: {saved}");
-    assert!(scene.done(&["whoami"]).contains("owner"), "and this server's is in use");
-    scene.done(&["contexts", "use", "default"]);
-    assert!(scene.done(&["whoami", "--context", "local"]).contains("owner"));
+    assert!(fixture.done(&["whoami"]).contains("owner"), "and this server's is in use");
+    fixture.done(&["contexts", "use", "default"]);
+    assert!(fixture.done(&["whoami", "--context", "local"]).contains("owner"));
     // A service manager tells every process of a service, and `up` tells its children again.
-    let children = scene.children();
+    let children = fixture.children();
     children.iter().for_each(|(_, child)| child.kill(libc::SIGTERM));
-    assert_eq!(scene.stop().code(), Some(0));
-    assert!(!scene.said().contains("exiting immediately"), "{}", scene.said());
+    assert_eq!(fixture.stop().code(), Some(0));
+    assert!(!fixture.said().contains("exiting immediately"), "{}", fixture.said());
 }
 
 #[test]
 fn a_second_up_on_a_taken_port_does_not_join_the_first() {
-    let mut first = Scene::new(Roles::WithoutAgent);
+    let mut first = UpFixture::new(Roles::WithoutAgent);
     first.start();
     first.until_said("holdfast is up");
-    let mut second = Scene::new(Roles::WithoutAgent);
+    let mut second = UpFixture::new(Roles::WithoutAgent);
     second.ports[0] = first.ports[0];
     // As the same user would run it: the context knows the first one's token.
     let mut command = second.up();
@@ -356,145 +357,146 @@ fn a_second_up_on_a_taken_port_does_not_join_the_first() {
 }
 
 #[test]
-fn a_first_start_that_cannot_get_its_ports_begins_nothing() {
+fn first_start_with_port_conflict_creates_nothing() {
     for (port, flag) in [(1, "--tls-listen"), (4, "--edge-metrics")] {
-        let mut scene = Scene::new(Roles::WithoutAgent);
-        let _taken = TcpListener::bind(("127.0.0.1", scene.ports[port])).expect("the port");
-        scene.start();
-        let ended = wait_for("up to give up", SOON, || scene.running_up().ended()).expect("an end");
-        assert_eq!(ended.code(), Some(1), "{}", scene.said());
-        let said = scene.said();
-        assert!(said.contains("the port is taken") && said.contains(flag), "{said}");
-        assert!(!said.contains("owner token") && !said.contains("holdfast is up"), "{said}");
-        assert!(!scene.data.join("log").exists() && !scene.context().exists(), "nothing was begun");
+        let mut fixture = UpFixture::new(Roles::WithoutAgent);
+        let _taken = TcpListener::bind(("127.0.0.1", fixture.ports[port])).expect("the port");
+        fixture.start();
+        let ended = wait_for("up to give up", SOON, || fixture.running_up().ended()).expect("an end");
+        assert_eq!(ended.code(), Some(1), "{}", fixture.said());
+        let output = fixture.said();
+        assert!(output.contains("the port is taken") && output.contains(flag), "{output}");
+        assert!(!output.contains("owner token") && !output.contains("holdfast is up"), "{output}");
+        assert!(!fixture.data.join("log").exists() && !fixture.context().exists(), "nothing was begun");
     }
 }
 
 #[test]
-fn two_of_them_on_one_directory_are_one_too_many() {
-    let mut scene = Scene::new(Roles::WithoutAgent);
-    scene.start();
-    scene.until_said("holdfast is up");
-    let second = scene.up().stdin(Stdio::null()).output().expect("the program runs");
+fn rejects_second_up_on_same_directory() {
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
+    fixture.start();
+    fixture.until_said("holdfast is up");
+    let second = fixture.up().stdin(Stdio::null()).output().expect("the program runs");
     assert_eq!(second.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&second.stderr).contains("is already running on"), "{second:?}");
-    assert!(scene.running_up().ended().is_none());
-    assert_eq!(scene.stop().code(), Some(0));
+    assert!(fixture.running_up().ended().is_none());
+    assert_eq!(fixture.stop().code(), Some(0));
 }
 
 #[test]
-fn any_port_is_no_port_that_others_can_be_told() {
-    let mut scene = Scene::new(Roles::WithoutAgent);
-    scene.ports[0] = 0;
-    scene.start();
-    let ended = wait_for("up to refuse", SOON, || scene.running_up().ended()).expect("an end");
-    assert_eq!(ended.code(), Some(2), "{}", scene.said());
-    assert!(scene.said().contains("--listen 127.0.0.1:7070"), "{}", scene.said());
-    assert!(!scene.data.exists(), "nothing was begun");
+fn rejects_listen_port_zero() {
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
+    fixture.ports[0] = 0;
+    fixture.start();
+    let ended = wait_for("up to refuse", SOON, || fixture.running_up().ended()).expect("an end");
+    assert_eq!(ended.code(), Some(2), "{}", fixture.said());
+    assert!(fixture.said().contains("--listen 127.0.0.1:7070"), "{}", fixture.said());
+    assert!(!fixture.data.exists(), "nothing was begun");
 }
 
 #[test]
-fn a_directory_that_is_no_text_is_used_as_it_is() {
-    let mut scene = Scene::new(Roles::WithoutAgent);
-    scene.data = scene.dir.path().join(OsStr::from_bytes(b"data-\xff"));
-    scene.start();
-    scene.until_said("holdfast is up");
+fn accepts_non_utf8_directory() {
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
+    fixture.data = fixture.dir.path().join(OsStr::from_bytes(b"data-\xff"));
+    fixture.start();
+    fixture.until_said("holdfast is up");
     for name in ["log", "edge", "node.toml"] {
-        assert!(scene.data.join(name).exists(), "{name}");
+        assert!(fixture.data.join(name).exists(), "{name}");
     }
-    assert_eq!(scene.stop().code(), Some(0));
+    assert_eq!(fixture.stop().code(), Some(0));
 }
 
 /// Agent and edge find the server by its fingerprint, at the first start and at every other.
 #[test]
-fn all_roles_of_an_up_that_others_reach_speak_tls() {
-    let mut scene = Scene::new(Roles::All);
-    scene.at = "0.0.0.0";
+fn all_roles_of_exposed_up_use_tls() {
+    let mut fixture = UpFixture::new(Roles::All);
+    fixture.at = "0.0.0.0";
     for _ in 0..2 {
-        scene.start();
-        scene.until_said("holdfast is up: https://127.0.0.1:");
+        fixture.start();
+        fixture.until_said("holdfast is up: https://127.0.0.1:");
         // The saved context knows the server; both roles of the node are heard over TLS.
-        let nodes = |scene: &Scene| {
-            let said = scene.command().args(["nodes", "list", "--json"]).output().expect("the program runs");
-            serde_json::from_slice::<serde_json::Value>(&said.stdout).unwrap_or_default()
+        let nodes = |fixture: &UpFixture| {
+            let output =
+                fixture.command().args(["nodes", "list", "--json"]).output().expect("the program runs");
+            serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_default()
         };
-        let told = wait_for("both roles to be heard", SOON, || {
-            let told = nodes(&scene);
-            let is_heard = |plan: &str| told[0][plan].is_u64();
+        let node_list = wait_for("both roles to be heard", SOON, || {
+            let node_list = nodes(&fixture);
+            let is_heard = |plan: &str| node_list[0][plan].is_u64();
             (is_heard("acknowledged") && is_heard("edge_acknowledged")).then_some(())
         });
-        told.unwrap_or_else(|error| panic!("{error}: {} {}", nodes(&scene), scene.said()));
-        let node = fs::read_to_string(scene.data.join("node.toml")).expect("kept");
+        node_list.unwrap_or_else(|error| panic!("{error}: {} {}", nodes(&fixture), fixture.said()));
+        let node = fs::read_to_string(fixture.data.join("node.toml")).expect("kept");
         assert!(node.contains("https://127.0.0.1:") && node.contains("#sha256="), "{node}");
-        assert_eq!(scene.stop().code(), Some(0));
-        fs::remove_file(scene.dir.path().join("logs/up.log")).expect("a new one");
+        assert_eq!(fixture.stop().code(), Some(0));
+        fs::remove_file(fixture.dir.path().join("logs/up.log")).expect("a new one");
     }
-    let (code, said) = scene.cli(&["whoami"]);
-    assert_eq!(code, 6, "nothing runs, and nothing is sent in plain: {said}");
+    let (code, output) = fixture.cli(&["whoami"]);
+    assert_eq!(code, 6, "nothing runs, and nothing is sent in plain: {output}");
 }
 
 /// A route had the port before the server was told to listen there. If the edge took it while the server is away, clients
 /// would send their tokens to the app.
 #[test]
-fn an_edge_opens_the_port_of_its_server_for_no_route() {
-    let mut scene = Scene::new(Roles::WithoutAgent);
+fn edge_never_binds_server_port_for_route() {
+    let mut fixture = UpFixture::new(Roles::WithoutAgent);
     let authority = Authority::new().expect("an authority");
-    let layout = scene.dir.path().join("image");
+    let layout = fixture.dir.path().join("image");
     build(&layout, &authority, &[HOST], &[Recipe { version: "v1", behaviour: Behaviour::Healthy }])
         .expect("an image");
-    scene.start();
-    scene.until_said("holdfast is up");
-    let (image, file) = (format!("oci:{}:v1", layout.display()), scene.dir.path().join("holdfast.toml"));
-    let apply = |scene: &Scene, tcp: u16| {
+    fixture.start();
+    fixture.until_said("holdfast is up");
+    let (image, file) = (format!("oci:{}:v1", layout.display()), fixture.dir.path().join("holdfast.toml"));
+    let apply = |fixture: &UpFixture, tcp: u16| {
         let manifest = Manifest { image: &image, host: HOST, tcp, replicas: 1 };
         fs::write(&file, manifest.text()).expect("written");
-        scene.cli(&["apply", "-f", &file.display().to_string(), "--yes", "--no-wait"])
+        fixture.cli(&["apply", "-f", &file.display().to_string(), "--yes", "--no-wait"])
     };
-    let [api, tls, route, ..] = scene.ports;
+    let [api, tls, route, ..] = fixture.ports;
     for port in [api, tls] {
-        let (code, said) = apply(&scene, port);
-        assert!(code == 2 && said.contains("used by Holdfast itself"), "{code}: {said}");
+        let (code, output) = apply(&fixture, port);
+        assert!(code == 2 && output.contains("used by Holdfast itself"), "{code}: {output}");
     }
-    let (code, said) = apply(&scene, route);
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = apply(&fixture, route);
+    assert_eq!(code, 0, "{output}");
     let is_open = || TcpStream::connect(("127.0.0.1", route)).is_ok();
-    scene.until("the edge to listen for the route", || is_open().then_some(()));
-    assert_eq!(scene.stop().code(), Some(0));
+    fixture.until("the edge to listen for the route", || is_open().then_some(()));
+    assert_eq!(fixture.stop().code(), Some(0));
 
-    scene.ports.swap(0, 2);
-    let (url, dir) = (scene.url(), scene.dir.path().to_owned());
-    let mut edge = scene.command();
+    fixture.ports.swap(0, 2);
+    let (url, dir) = (fixture.url(), fixture.dir.path().to_owned());
+    let mut edge = fixture.command();
     let at = |port: u16| format!("127.0.0.1:{port}");
     edge.args(["edge", "--server", &url, "--tls-listen", &at(tls), "--tcp-address", "127.0.0.1"]);
-    edge.args(["--edge-metrics", &at(scene.ports[4]), "--data-dir"]).arg(scene.data.join("edge"));
-    edge.arg("--credential-file").arg(scene.data.join("node.toml"));
-    scene.start_as(&mut edge);
-    let told = |scene: &mut Scene, figure: &str| {
-        let address = at(scene.ports[4]);
-        scene.until(figure, || {
+    edge.args(["--edge-metrics", &at(fixture.ports[4]), "--data-dir"]).arg(fixture.data.join("edge"));
+    edge.arg("--credential-file").arg(fixture.data.join("node.toml"));
+    fixture.start_as(&mut edge);
+    let told = |fixture: &mut UpFixture, figure: &str| {
+        let address = at(fixture.ports[4]);
+        fixture.until(figure, || {
             let answer = get_plain(&address, "/metrics", Duration::from_secs(1)).ok()?;
             String::from_utf8_lossy(&answer.body).contains(figure).then_some(())
         });
     };
-    told(&mut scene, "\nholdfast_edge_plan_left_out 1\n");
+    told(&mut fixture, "\nholdfast_edge_plan_left_out 1\n");
     assert!(!is_open(), "without a server the plan on disk is all that it has");
     for _ in 0..2 {
-        let mut command = scene.command();
-        command.args(["server", "--listen", &at(route), "--data-dir"]).arg(&scene.data);
+        let mut command = fixture.command();
+        command.args(["server", "--listen", &at(route), "--data-dir"]).arg(&fixture.data);
         let server = Process::start(&dir, "server", &mut command).expect("it starts");
-        scene.until_ready();
-        told(&mut scene, "\nholdfast_edge_control_linked 1\n");
-        let (_, said) = scene.cli(&["status", "--app", "demo", "--token", &owner_token(&scene)]);
-        assert!(said.contains(&format!("port {route} is used by Holdfast itself")), "{said}");
+        fixture.until_ready();
+        told(&mut fixture, "\nholdfast_edge_control_linked 1\n");
+        let (_, output) = fixture.cli(&["status", "--app", "demo", "--token", &owner_token(&fixture)]);
+        assert!(output.contains(&format!("port {route} is used by Holdfast itself")), "{output}");
         server.kill_hard();
-        told(&mut scene, "\nholdfast_edge_control_linked 0\n");
+        told(&mut fixture, "\nholdfast_edge_control_linked 0\n");
         assert!(!is_open(), "it waits for its server");
     }
-    assert_eq!(scene.stop().code(), Some(0));
+    assert_eq!(fixture.stop().code(), Some(0));
 }
 
 /// The token that was saved for the server where it listened first.
-fn owner_token(scene: &Scene) -> String {
-    let saved: toml::Table = fs::read_to_string(scene.context()).expect("saved").parse().expect("TOML");
+fn owner_token(fixture: &UpFixture) -> String {
+    let saved: toml::Table = fs::read_to_string(fixture.context()).expect("saved").parse().expect("TOML");
     saved["token"].as_str().expect("a token").to_owned()
 }

@@ -16,7 +16,7 @@ pub struct Clocks {
     pub time: Option<Timestamp>,
     /// How far each known clock is ahead of cluster time, in milliseconds.
     pub members: BTreeMap<NodeId, i64>,
-    /// Members whose clock differs by more than [`limits::CLOCK_OFF`] while a majority agrees.
+    /// Members whose clock differs by more than [`limits::CLOCK_SKEW_MAX`] while a majority agrees.
     pub off: BTreeSet<NodeId>,
     /// Whether this member is among them.
     pub is_off: bool,
@@ -67,10 +67,13 @@ impl Clocks {
             let apart = reading.reached.since(time).max(time.since(reading.reached));
             apart.as_ms() <= within.as_ms() + reading.give.as_ms()
         };
-        let near: Vec<NodeId> =
-            votes.iter().filter(|(_, one)| is_near(one, limits::CLOCK_OFF)).map(|(id, _)| **id).collect();
+        let near: Vec<NodeId> = votes
+            .iter()
+            .filter(|(_, one)| is_near(one, limits::CLOCK_SKEW_MAX))
+            .map(|(id, _)| **id)
+            .collect();
         let is_off = |(id, reading): &(&NodeId, &Reading)| {
-            let within = limits::CLOCK_OFF.as_ms() / if before.contains(id) { 2 } else { 1 };
+            let within = limits::CLOCK_SKEW_MAX.as_ms() / if before.contains(id) { 2 } else { 1 };
             // The answers of the other members may be late, so allow for their uncertainty.
             let late = votes.iter().map(|(_, other)| other.give).max().unwrap_or_default();
             let reading = Reading { give: late.max(reading.give), ..**reading };
@@ -96,7 +99,7 @@ mod tests {
 
     const NOON: Timestamp = Timestamp::from_ms(1_800_000_000_000);
     const DAY: i64 = 24 * 3600 * 1000;
-    const OFF: i64 = limits::CLOCK_OFF.as_ms() as i64;
+    const OFF: i64 = limits::CLOCK_SKEW_MAX.as_ms() as i64;
 
     fn id(number: usize) -> NodeId {
         NodeId::from_u128(number as u128)
@@ -120,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn one_clock_alone_neither_pushes_time_ahead_nor_holds_it_back() {
+    fn single_skewed_clock_does_not_move_cluster_time() {
         for wrong in [2 * DAY, 60_000, -60_000, -2 * DAY] {
             for (clocks, off) in [
                 ([wrong, 0, 20].as_slice(), vec![0]),
@@ -138,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_clocks_that_differ_the_earlier_counts_and_neither_is_called_wrong() {
+    fn earlier_of_two_clocks_wins_and_neither_is_flagged() {
         for (clocks, voters) in [([DAY, 0], 3), ([0, DAY], 3), ([0, DAY], 2)] {
             let found = look(&clocks, voters);
             assert_eq!((found.time, found.agree, found.off.len()), (Some(at(0)), false, 0), "{clocks:?}");
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_member_goes_by_its_own_and_one_that_knows_too_few_by_none() {
+    fn sole_member_uses_own_clock_and_minority_has_no_time() {
         let alone = look(&[DAY], 1);
         assert_eq!((alone.time, alone.agree, alone.is_off), (Some(at(DAY)), true, false));
         assert_eq!(look(&[DAY], 3).time, None);
@@ -155,14 +158,14 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_a_member_without_a_vote_moves_nothing_and_can_be_wrong() {
+    fn non_voter_clock_is_ignored_but_can_be_flagged() {
         let found = look(&[0, 0, 0, DAY], 3);
         assert_eq!((found.time, found.off), (Some(at(0)), [id(3)].into()));
         assert_eq!(found.members[&id(3)], DAY);
     }
 
     #[test]
-    fn a_clock_at_the_bound_does_not_change_its_standing_all_the_time() {
+    fn clock_status_does_not_flap_at_threshold() {
         let is_off = |own, before: &[usize]| look_after(&[own, 0, 0], 0, 3, before).is_off;
         assert!(!is_off(OFF, &[]) && is_off(OFF + 1, &[]) && is_off(OFF, &[0]));
         assert!(!is_off(OFF / 2, &[0]));
@@ -170,7 +173,7 @@ mod tests {
 
     /// After a pause of this process, the age of the answers is unknown.
     #[test]
-    fn an_answer_that_took_long_proves_no_clock_wrong() {
+    fn slow_response_does_not_flag_clock_skew() {
         let found = look_after(&[0, -20_000, -20_000], 20_000, 3, &[]);
         assert!(found.off.is_empty() && found.agree, "{found:?}");
     }

@@ -30,5 +30,5 @@ pub use entry::{Chain, EntryHeader, Kind};
 pub use memory::MemoryLog;
 
 // Limits that tests and benchmarks go by.
-pub use wal::ASIDE_FILES;
 pub use wal::READ_BYTES;
+pub use wal::TRUNCATED_ENTRY_FILES_MAX;

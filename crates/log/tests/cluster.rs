@@ -172,17 +172,17 @@ fn led(count: u128) -> Arc<dyn Log> {
 }
 
 #[test]
-fn one_member_keeps_what_every_log_promises() {
+fn one_member_passes_conformance_suite() {
     conformance::all(&|| led(1));
 }
 
 #[test]
-fn three_members_keep_what_every_log_promises() {
+fn three_members_pass_conformance_suite() {
     conformance::all(&|| led(3));
 }
 
 #[test]
-fn five_members_keep_what_every_log_promises() {
+fn five_members_pass_conformance_suite() {
     conformance::all(&|| led(5));
 }
 
@@ -193,7 +193,7 @@ fn texts(log: &ClusterLog) -> Vec<String> {
 }
 
 #[test]
-fn a_member_starts_again_where_it_was() {
+fn member_resumes_after_restart() {
     let cluster = Cluster::of(1, Failover::Automatic);
     for number in 0..10 {
         let log = cluster.board.leader();
@@ -211,7 +211,7 @@ fn a_member_starts_again_where_it_was() {
 }
 
 #[test]
-fn what_was_acknowledged_outlives_its_leader() {
+fn acknowledged_writes_survive_leader_loss() {
     let cluster = Cluster::of(3, Failover::Automatic);
     let mut written = 0;
     for round in 0..5 {
@@ -260,7 +260,7 @@ fn fm_p7_a_leader_that_is_cut_off_cannot_commit() {
 }
 
 #[test]
-fn nobody_takes_authority_by_itself_where_an_operator_must() {
+fn manual_failover_never_elects_automatically() {
     let cluster = Cluster::of(3, Failover::Operator);
     let old = cluster.board.leader();
     old.append(EventId::ZERO, event("before")).wait().expect("written");
@@ -289,7 +289,7 @@ fn nobody_takes_authority_by_itself_where_an_operator_must() {
 }
 
 #[test]
-fn a_promotion_is_denied_while_the_primary_lives_and_disturbs_nobody() {
+fn promotion_is_denied_harmlessly_while_primary_is_alive() {
     let cluster = Cluster::of(3, Failover::Operator);
     let old = cluster.board.leader();
     let before = old.position();
@@ -308,7 +308,7 @@ fn a_promotion_is_denied_while_the_primary_lives_and_disturbs_nobody() {
 }
 
 #[test]
-fn fm_p6_a_promotion_without_a_majority_is_denied_by_name() {
+fn fm_p6_promotion_without_quorum_is_denied_with_reason() {
     let cluster = Cluster::of(3, Failover::Operator);
     let old = cluster.board.leader();
     old.append(EventId::ZERO, event("before")).wait().expect("written");
@@ -327,7 +327,7 @@ fn fm_p6_a_promotion_without_a_majority_is_denied_by_name() {
 }
 
 #[test]
-fn fm_p3_promotions_go_there_and_back_and_the_old_primary_follows() {
+fn fm_p3_old_primary_follows_after_failover_and_failback() {
     let cluster = Cluster::of(3, Failover::Operator);
     for round in 0..4_u64 {
         let old = cluster.board.leader();
@@ -362,7 +362,7 @@ fn fm_p3_promotions_go_there_and_back_and_the_old_primary_follows() {
 /// Found by reading: an epoch that was won and lost again within the time of its promotion was told as not
 /// won, and committed later by another leader.
 #[test]
-fn fm_p2_a_promotion_whose_epoch_may_be_committed_by_another_is_unknown() {
+fn fm_p2_promotion_with_in_doubt_epoch_reports_unknown() {
     let cluster = Cluster::of(3, Failover::Operator);
     let old = cluster.board.leader();
     old.append(EventId::ZERO, event("before")).wait().expect("written");
@@ -421,7 +421,7 @@ fn why(cluster: &Cluster, node: NodeId) -> String {
 }
 
 #[test]
-fn a_handover_loses_nothing_and_says_why() {
+fn handover_loses_nothing_and_records_reason() {
     for failover in [Failover::Automatic, Failover::Operator] {
         let cluster = Cluster::of(3, failover);
         let old = cluster.board.leader();
@@ -461,7 +461,7 @@ fn a_handover_loses_nothing_and_says_why() {
 
 /// Found by the simulator: an automatic epoch repeated the reason of an earlier one.
 #[test]
-fn what_a_handover_says_is_for_one_epoch_only() {
+fn handover_reason_applies_to_one_epoch() {
     let cluster = Cluster::of(2, Failover::Automatic);
     let first = cluster.board.leader();
     let next = cluster.other(first.node());
@@ -516,7 +516,7 @@ fn a_handover_that_fails_leaves_the_old_primary_writing() {
 }
 
 #[test]
-fn a_leader_that_stops_hands_over_where_elections_are_automatic() {
+fn stopping_leader_hands_over_with_automatic_failover() {
     let cluster = Cluster::of(3, Failover::Automatic);
     let old = cluster.board.leader();
     old.append(EventId::ZERO, event("before")).wait().expect("written");
@@ -532,7 +532,7 @@ fn a_leader_that_stops_hands_over_where_elections_are_automatic() {
 }
 
 #[test]
-fn a_fenced_primary_sequences_no_more_and_deposes_nobody() {
+fn fenced_primary_stops_writing_and_deposes_no_leader() {
     for failover in [Failover::Automatic, Failover::Operator] {
         let cluster = Cluster::of(3, failover);
         let old = cluster.board.leader();
@@ -568,7 +568,7 @@ fn a_fenced_primary_sequences_no_more_and_deposes_nobody() {
 }
 
 #[test]
-fn a_fence_on_a_follower_changes_nothing_for_the_others_and_outlives_restarts() {
+fn follower_fence_is_local_and_survives_restarts() {
     let cluster = Cluster::of(3, Failover::Automatic);
     let old = cluster.board.leader();
     old.append(EventId::ZERO, event("before")).wait().expect("written");
@@ -598,7 +598,7 @@ fn a_fence_on_a_follower_changes_nothing_for_the_others_and_outlives_restarts() 
 }
 
 #[test]
-fn fm_p3_what_a_cut_off_primary_wrote_alone_is_kept_aside() {
+fn fm_p3_partitioned_primarys_divergent_writes_are_saved() {
     let cluster = Cluster::of(3, Failover::Automatic);
     let old = cluster.board.leader();
     old.append(EventId::ZERO, event("before")).wait().expect("written");
@@ -627,7 +627,7 @@ fn fm_p3_what_a_cut_off_primary_wrote_alone_is_kept_aside() {
 }
 
 #[test]
-fn fm_cfg3_a_cluster_that_lost_its_majority_is_recovered_as_another() {
+fn fm_cfg3_quorum_loss_is_recovered_as_new_cluster() {
     let mut cluster = Cluster::of(3, Failover::Automatic);
     let leader = cluster.board.leader();
     for number in 0..5 {
@@ -658,7 +658,7 @@ fn fm_cfg3_a_cluster_that_lost_its_majority_is_recovered_as_another() {
 }
 
 #[test]
-fn a_member_from_an_older_copy_of_its_directory_is_refused() {
+fn rejects_member_with_stale_data_dir() {
     let cluster = Cluster::of(3, Failover::Automatic);
     let leader = cluster.board.leader();
     let node = cluster.other(leader.node()).node();
@@ -670,17 +670,17 @@ fn a_member_from_an_older_copy_of_its_directory_is_refused() {
     leader.append(EventId::ZERO, event("it acknowledges this")).wait().expect("written");
     cluster.board.level(&leader);
     // Its peers know of its later incarnation.
-    let said = cluster.runtime.block_on(cluster.board.member(node).validate()).answers;
-    assert!(said.values().all(|said| !matches!(said, PreVote::Silent(_))), "{said:?}");
+    let pre_votes = cluster.runtime.block_on(cluster.board.member(node).validate()).answers;
+    assert!(pre_votes.values().all(|pre_votes| !matches!(pre_votes, PreVote::Silent(_))), "{pre_votes:?}");
     cluster.stop(node);
     std::fs::remove_dir_all(&dir).expect("removed");
     std::fs::rename(&copy, &dir).expect("moved");
     cluster.start(node);
     let stale = cluster.board.member(node);
     // The copy was started as often as the original was: it is taken for its twin.
-    let said = cluster.runtime.block_on(stale.validate()).answers;
-    for said in said.values() {
-        let PreVote::Silent(TransportError::Refused(why)) = said else { panic!("{said:?}") };
+    let pre_votes = cluster.runtime.block_on(stale.validate()).answers;
+    for pre_votes in pre_votes.values() {
+        let PreVote::Silent(TransportError::Refused(why)) = pre_votes else { panic!("{pre_votes:?}") };
         assert!(why.contains("copy of its directory"), "{why}");
     }
     leader.append(EventId::new(1), event("without it")).wait().expect("the others are a majority");
@@ -715,7 +715,7 @@ fn fm_cfg6_a_leader_without_space_hands_over_and_serves_reads() {
 }
 
 #[test]
-fn fm_cfg10_a_leader_whose_disk_hangs_learns_that_another_leads() {
+fn fm_cfg10_leader_with_hung_disk_learns_of_new_leader() {
     let disks: BTreeMap<NodeId, SimDisk> = (1..=3).map(|number| (id(number), SimDisk::new(7))).collect();
     let cluster = Cluster::on(3, Failover::Automatic, disks);
     let old = cluster.board.leader();
@@ -756,7 +756,7 @@ fn a_primary_sends_only_durable_entries_until_its_disk_hangs() {
 }
 
 #[test]
-fn members_are_taken_out_once_and_never_the_last_voter() {
+fn removes_members_once_and_never_last_voter() {
     let cluster = Cluster::of(3, Failover::Automatic);
     let leader = cluster.board.leader();
     let status = leader.status();

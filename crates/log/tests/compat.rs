@@ -73,7 +73,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_log_of_version_1_is_read_and_goes_on() {
+fn version_1_log_is_readable_and_appendable() {
     if std::env::var_os("UPDATE_COMPAT").is_some() {
         fs::remove_dir_all(kept()).ok();
         write(&kept());

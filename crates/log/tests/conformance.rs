@@ -21,13 +21,13 @@ fn memory_log() {
 }
 
 #[test]
-fn cluster_of_one_with_everything_small() {
+fn single_member_cluster_with_small_limits() {
     conformance::all(&|| Arc::new(open(&SimDisk::new(1), tight()).0));
 }
 
 /// The same history from memory, from segments and from the archive, across restarts.
 #[test]
-fn history_is_the_same_from_wherever_it_is_read() {
+fn history_matches_across_memory_segments_and_archive() {
     let disk = SimDisk::new(2);
     let (log, _) = open(&disk, Options::default());
     conformance::reads_large_histories(&log);

@@ -179,7 +179,7 @@ fn fm_cfg6_a_follower_whose_disk_is_full_votes() {
 }
 
 #[test]
-fn a_slow_disk_under_notes_and_fences_costs_nobody_the_lead() {
+fn slow_metadata_writes_do_not_cost_leadership() {
     let cluster = Cluster::of(3);
     let leader = cluster.board.leader();
     cluster.write(&leader, "before");
@@ -211,7 +211,7 @@ fn a_slow_disk_under_notes_and_fences_costs_nobody_the_lead() {
 
 /// What begins a new life is noted before it is heard, so its answers wait for the disk.
 #[test]
-fn a_member_whose_answer_waits_for_the_disk_holds_up_no_other() {
+fn member_blocked_on_disk_does_not_block_others() {
     let cluster = Cluster::of(3);
     let leader = cluster.board.leader();
     cluster.write(&leader, "before");
@@ -230,7 +230,7 @@ fn a_member_whose_answer_waits_for_the_disk_holds_up_no_other() {
 /// A member rolled back to a snapshot taken within the same incarnation starts an unseen one; so does a copy that was
 /// started often.
 #[test]
-fn an_older_copy_is_refused_however_late_its_life_is() {
+fn stale_copy_is_rejected_at_any_incarnation() {
     for starts in [0, 5] {
         let mut cluster = Cluster::of(3);
         let leader = cluster.board.leader();
@@ -266,7 +266,7 @@ fn an_older_copy_is_refused_however_late_its_life_is() {
 }
 
 #[test]
-fn a_member_that_was_only_cut_short_is_never_refused() {
+fn killed_member_is_never_rejected_as_stale() {
     let cluster = Cluster::of(3);
     for round in 0..6_u64 {
         let leader = cluster.board.leader();
@@ -293,7 +293,7 @@ fn a_member_that_was_only_cut_short_is_never_refused() {
 }
 
 #[test]
-fn whoever_catches_up_gets_its_share_and_is_not_taken_for_current() {
+fn catch_up_is_throttled_and_not_reported_current() {
     let mut cluster = Cluster::of(1);
     cluster.catch_up = ByteSize::from_mib(2);
     cluster.stop(id(1));
@@ -335,7 +335,7 @@ fn whoever_catches_up_gets_its_share_and_is_not_taken_for_current() {
 
 /// Three times as far as a heartbeat lasts, and a little less than a lost message takes.
 #[test]
-fn entries_reach_a_member_that_is_far_away() {
+fn entries_replicate_over_slow_link() {
     let cluster = Cluster::of(2);
     let leader = cluster.board.leader();
     cluster.board.delay(Duration::from_millis(200));
@@ -344,7 +344,7 @@ fn entries_reach_a_member_that_is_far_away() {
 }
 
 #[test]
-fn why_a_start_is_refused_is_said_in_full() {
+fn startup_refusal_reports_full_reason() {
     let why = "node 2 was started from an older copy of its directory".to_owned();
     let error = OpenError::Refused { dir: DIR.into(), why };
     let text = "/log must not be started again: node 2 was started from an older copy of its directory";

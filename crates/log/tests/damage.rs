@@ -140,7 +140,7 @@ fn a_segment_cut_short_anywhere_stops_the_start() {
 
 /// Without a clean stop, the very last append cannot be told from one that was under way. Only it.
 #[test]
-fn without_a_clean_stop_only_the_last_group_can_go() {
+fn unclean_shutdown_can_lose_only_last_group() {
     let (disk, wal, events) = example();
     let head = wal.head();
     drop(wal);
@@ -167,7 +167,7 @@ fn without_a_clean_stop_only_the_last_group_can_go() {
 }
 
 #[test]
-fn damage_to_the_archive_is_found_by_whoever_looks() {
+fn archive_corruption_fails_verify_scan_and_read() {
     let (disk, wal, events) = example();
     wal.close().expect("closes");
     let archives = files(&disk, ".zst");
@@ -191,7 +191,7 @@ fn damage_to_the_archive_is_found_by_whoever_looks() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_passed_over_and_kept_for_people() {
+fn corrupt_snapshot_is_skipped_and_preserved() {
     let (disk, wal, _) = example();
     let (newest, content) = wal.load_snapshot().expect("loads").expect("is there");
     assert_eq!(content, b"the state");
@@ -214,7 +214,7 @@ fn a_damaged_snapshot_is_passed_over_and_kept_for_people() {
 }
 
 #[test]
-fn a_missing_file_is_named_by_what_it_leaves_open() {
+fn missing_file_fails_open_and_verify() {
     let (disk, wal, _) = example();
     wal.close().expect("closes");
     let mut missing = files(&disk, ".seg");
@@ -266,7 +266,7 @@ fn a_good_log_verifies_and_scans() {
 }
 
 #[test]
-fn a_newer_format_is_refused_and_says_what_to_do() {
+fn rejects_newer_format_with_hint() {
     let (disk, wal, _) = example();
     wal.close().expect("closes");
     disk.damage(&Path::new(DIR).join("format"), |bytes| {
@@ -279,7 +279,7 @@ fn a_newer_format_is_refused_and_says_what_to_do() {
 }
 
 #[test]
-fn a_second_opener_is_told_who_has_the_log() {
+fn second_open_reports_lock_holder() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk: Arc<dyn Disk> = Arc::new(holdfast_rt::RealDisk);
     Wal::create(&disk, dir.path(), "locks", NODE).expect("creates");
@@ -293,7 +293,7 @@ fn a_second_opener_is_told_who_has_the_log() {
 }
 
 #[test]
-fn a_cut_suffix_stays_cut_and_the_log_goes_on() {
+fn truncation_persists_and_log_continues() {
     let disk = SimDisk::new(1);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     Wal::create_member(&shared, Path::new(DIR), "cuts", NODE).expect("creates");

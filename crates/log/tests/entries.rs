@@ -35,7 +35,7 @@ fn all(entries: &mut Entries, until: Index) -> Vec<ExportedEntry> {
 }
 
 #[test]
-fn entries_are_read_beside_the_writer_and_through_the_archive() {
+fn reads_entries_during_writes_and_from_archive() {
     let (_, disk) = new_disk();
     Wal::create(&disk, Path::new(DIR), "demo", NODE).expect("creates");
     let mut wal = Wal::open(Arc::clone(&disk), Path::new(DIR), small()).expect("opens").0;
@@ -70,7 +70,7 @@ fn entries_are_read_beside_the_writer_and_through_the_archive() {
 /// A leader's uncommitted entries are truncated and replaced. A reader that has read the file before must not return
 /// the old ones.
 #[test]
-fn entries_that_were_cut_are_not_given_from_memory() {
+fn truncated_entries_are_not_served_from_memory() {
     let (_, disk) = new_disk();
     Wal::create_member(&disk, Path::new(DIR), "demo", NODE).expect("creates");
     let mut wal = Wal::open(Arc::clone(&disk), Path::new(DIR), small()).expect("opens").0;
@@ -87,7 +87,7 @@ fn entries_that_were_cut_are_not_given_from_memory() {
 }
 
 #[test]
-fn carried_entries_are_read_as_they_were_put_and_never_beyond_their_end() {
+fn exported_entries_round_trip_and_reject_truncation() {
     let (_, disk) = new_disk();
     Wal::create(&disk, Path::new(DIR), "demo", NODE).expect("creates");
     let mut wal = Wal::open(Arc::clone(&disk), Path::new(DIR), small()).expect("opens").0;
@@ -116,7 +116,7 @@ fn carried_entries_are_read_as_they_were_put_and_never_beyond_their_end() {
 
 /// Power goes, or the disk fails or fills up, at every single operation of writing a new log.
 #[test]
-fn fm_b_a_new_log_is_whole_or_none_whatever_the_disk_does() {
+fn fm_b_log_creation_is_atomic_under_disk_faults() {
     let (_, source) = new_disk();
     Wal::create(&source, Path::new(DIR), "demo", NODE).expect("creates");
     let mut wal = Wal::open(Arc::clone(&source), Path::new(DIR), small()).expect("opens").0;

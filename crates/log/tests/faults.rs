@@ -43,7 +43,7 @@ fn append_again(log: &ClusterLog, size: usize) -> Result<u64, AppendError> {
 
 /// Row J1 and CFG6 for the log: a full disk refuses writes, certainly, keeps reads, and mends itself.
 #[test]
-fn fm_j1_a_full_disk_refuses_appends_and_the_log_goes_on_by_itself() {
+fn fm_j1_full_disk_rejects_appends_and_log_recovers() {
     let disk = SimDisk::new(1);
     let (log, deaths) = open(&disk);
     for _ in 0..10 {
@@ -71,7 +71,7 @@ fn fm_j1_a_full_disk_refuses_appends_and_the_log_goes_on_by_itself() {
 
 /// Space that runs out in the middle of a write leaves nothing of it, also after a crash.
 #[test]
-fn an_append_cut_short_by_a_full_disk_leaves_nothing() {
+fn partial_append_on_full_disk_leaves_nothing() {
     for operation in 1..12 {
         for seed in 0..20 {
             let disk = SimDisk::new(seed);
@@ -136,7 +136,7 @@ fn fm_p2_a_failed_sync_stops_the_log_for_good() {
 
 /// What was taken before the log knew that the disk is full waits for space, and with it what follows.
 #[test]
-fn what_is_queued_behind_an_append_without_space_waits_with_it() {
+fn queued_appends_wait_behind_append_without_space() {
     let disk = SimDisk::new(4);
     let (log, deaths) = open(&disk);
     append(&log, 10).expect("appends");
@@ -151,7 +151,7 @@ fn what_is_queued_behind_an_append_without_space_waits_with_it() {
 }
 
 #[test]
-fn an_epoch_is_opened_by_an_entry_and_stays_open() {
+fn restart_opens_new_epoch_and_records_keep_theirs() {
     let disk = SimDisk::new(5);
     let (log, _) = open(&disk);
     append(&log, 10).expect("appends");
@@ -168,7 +168,7 @@ fn an_epoch_is_opened_by_an_entry_and_stays_open() {
 
 /// A snapshot that cannot be written is harmless (row CFG7), and a closed log still answers reads.
 #[test]
-fn fm_cfg7_a_snapshot_that_fails_leaves_the_one_before() {
+fn fm_cfg7_failed_snapshot_keeps_previous_one() {
     let disk = SimDisk::new(6);
     let (log, deaths) = open(&disk);
     append(&log, 100).expect("appends");

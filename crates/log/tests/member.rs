@@ -26,7 +26,7 @@ use std::{
 };
 
 const DIR: &str = "/log";
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn id(number: u128) -> NodeId {
     NodeId::from_u128(number)
@@ -45,8 +45,8 @@ type Deaths = Arc<Mutex<Vec<String>>>;
 
 fn fatal() -> (wal::Fatal, Deaths) {
     let deaths = Deaths::default();
-    let told = deaths.clone();
-    (Box::new(move |error: &DiskError| told.lock().expect("no panic").push(error.to_string())), deaths)
+    let recorded = deaths.clone();
+    (Box::new(move |error: &DiskError| recorded.lock().expect("no panic").push(error.to_string())), deaths)
 }
 
 fn count(deaths: &Deaths) -> usize {
@@ -75,7 +75,7 @@ fn told(start: impl FnOnce(holdfast_log::wal::OnDurable)) -> Receiver<Result<(),
 
 fn append(log: &MemberLog, entries: Vec<RawEntry>) {
     let told = told(|done| log.append(entries, done).expect("in their form"));
-    assert_eq!(told.recv_timeout(PATIENCE), Ok(Ok(())));
+    assert_eq!(told.recv_timeout(TIMEOUT), Ok(Ok(())));
 }
 
 fn entry(kind: Kind, payload: impl Into<Bytes>) -> RawEntry {
@@ -87,7 +87,7 @@ fn opening(leader: NodeId) -> RawEntry {
 }
 
 fn soon(what: &str, mut is: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is() {
         assert!(Instant::now() < deadline, "waited too long for {what}");
         std::thread::sleep(Duration::from_millis(5));
@@ -96,12 +96,12 @@ fn soon(what: &str, mut is: impl FnMut() -> bool) {
 
 /// Ends within bounds, or the test fails.
 fn ends(what: &str, act: impl FnOnce() + Send + 'static) {
-    let (tell, told) = mpsc::sync_channel(1);
+    let (tell, receiver) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         act();
         let _gone = tell.send(());
     });
-    assert_eq!(told.recv_timeout(PATIENCE), Ok(()), "{what} does not end");
+    assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(()), "{what} does not end");
 }
 
 /// The log of one machine with events, archived ones too, and a snapshot at its end.
@@ -125,7 +125,7 @@ fn plain(disk: &SimDisk) -> EventId {
 /// Everything in a log that had no consensus is committed, whenever its first start as a member is cut
 /// short; and its cluster is founded once.
 #[test]
-fn a_log_of_one_machine_becomes_a_members_whole_or_not_at_all() {
+fn standalone_to_member_conversion_is_atomic() {
     let mut cuts = 0;
     for operation in 1.. {
         let disk = SimDisk::new(operation);
@@ -152,7 +152,7 @@ fn a_log_of_one_machine_becomes_a_members_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_damaged_note_of_what_is_committed_never_leaves_a_snapshot_ahead() {
+fn corrupt_commit_index_never_leaves_snapshot_ahead() {
     for lost in [false, true] {
         let disk = SimDisk::new(1);
         let event = plain(&disk);
@@ -173,7 +173,7 @@ fn a_damaged_note_of_what_is_committed_never_leaves_a_snapshot_ahead() {
 }
 
 #[test]
-fn what_is_committed_and_who_the_members_are_is_noted_at_once() {
+fn commit_index_and_membership_are_persisted_at_once() {
     for operation in 1..12 {
         let disk = SimDisk::new(operation);
         Wal::create_member(&share(&disk), Path::new(DIR), "notes", id(1)).expect("creates");
@@ -196,7 +196,7 @@ fn what_is_committed_and_who_the_members_are_is_noted_at_once() {
 }
 
 #[test]
-fn what_is_noted_already_is_not_noted_again() {
+fn unchanged_state_is_not_persisted_again() {
     let disk = SimDisk::new(1);
     Wal::create_member(&share(&disk), Path::new(DIR), "notes", id(1)).expect("creates");
     let (log, _) = member(&disk);
@@ -209,7 +209,7 @@ fn what_is_noted_already_is_not_noted_again() {
 }
 
 #[test]
-fn fm_cfg6_votes_lives_and_fences_need_no_space() {
+fn fm_cfg6_votes_incarnations_and_fences_need_no_space() {
     let disk = SimDisk::new(1);
     Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
     let (log, deaths) = member(&disk);
@@ -219,7 +219,7 @@ fn fm_cfg6_votes_lives_and_fences_need_no_space() {
     for term in 7..12 {
         let vote = Vote { term: Term::new(term), voted_for: Some(id(2)) };
         let told = told(|done| log.save_vote(vote, done));
-        assert_eq!(told.recv_timeout(PATIENCE), Ok(Ok(())));
+        assert_eq!(told.recv_timeout(TIMEOUT), Ok(Ok(())));
     }
     assert!(!log.is_short_of_space());
     let life = Incarnation { count: 1, nonce: 1 };
@@ -250,7 +250,7 @@ fn a_vote_that_finds_no_space_waits_for_it() {
     (0..3).for_each(|_| disk.fail_next(Operation::Write, Fault::NoSpace));
     let vote = Vote { term: Term::new(7), voted_for: Some(id(2)) };
     let told = told(|done| log.save_vote(vote, done));
-    assert_eq!(told.recv_timeout(PATIENCE), Ok(Ok(())));
+    assert_eq!(told.recv_timeout(TIMEOUT), Ok(Ok(())));
     assert_eq!((count(&deaths), disk.faulted()), (0, 3));
     log.close();
     drop(log);
@@ -259,19 +259,19 @@ fn a_vote_that_finds_no_space_waits_for_it() {
 }
 
 #[test]
-fn what_was_never_committed_is_cut_on_a_full_disk_too() {
+fn uncommitted_entries_are_truncated_on_full_disk() {
     let disk = SimDisk::new(1);
     Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
     let (log, deaths) = member(&disk);
     append(&log, vec![opening(id(1)), entry(Kind::Blank, ""), entry(Kind::Blank, "")]);
     disk.set_capacity(Some(disk.used()));
     let cut = told(|done| log.cut(Index::new(1), done));
-    assert_eq!(cut.recv_timeout(PATIENCE), Ok(Ok(())), "the reserve is given up for it");
+    assert_eq!(cut.recv_timeout(TIMEOUT), Ok(Ok(())), "the reserve is given up for it");
     assert_eq!((log.tail().index, count(&deaths)), (Index::new(1), 0));
 }
 
 #[test]
-fn a_log_of_one_machine_becomes_a_members_on_a_full_disk_too() {
+fn standalone_to_member_conversion_works_on_full_disk() {
     let disk = SimDisk::new(1);
     let event = plain(&disk);
     let options = Options { reserve_bytes: 64 << 10, ..small() };
@@ -283,7 +283,7 @@ fn a_log_of_one_machine_becomes_a_members_on_a_full_disk_too() {
 }
 
 #[test]
-fn a_disk_that_fails_while_space_is_looked_for_stops_the_log() {
+fn disk_failure_during_space_probe_stops_log() {
     let disk = SimDisk::new(1);
     Wal::create_member(&share(&disk), Path::new(DIR), "fails", id(1)).expect("creates");
     let (log, deaths) = member(&disk);
@@ -294,7 +294,7 @@ fn a_disk_that_fails_while_space_is_looked_for_stops_the_log() {
     disk.fail_next(Operation::Allocate, Fault::Io);
     soon("the log to stop", || count(&deaths) == 1);
     let refused = told(|done| log.append(vec![entry(Kind::Blank, "")], done).expect("in its form"));
-    assert_eq!(refused.recv_timeout(PATIENCE), Ok(Err(LogStopped)));
+    assert_eq!(refused.recv_timeout(TIMEOUT), Ok(Err(LogStopped)));
 }
 
 /// Appends until the next segment finds no space. The last entry still fits into the reserve.
@@ -351,7 +351,7 @@ fn by_operator(disk: &SimDisk) -> ClusterLog {
 
 /// Found by the simulator: the primary of before had the other's epoch, and not that it was committed.
 #[test]
-fn where_an_operator_decides_nobody_stands_whose_log_names_another_at_its_end() {
+fn manual_failover_deposed_primary_does_not_campaign() {
     let disk = SimDisk::new(1);
     Wal::create(&share(&disk), Path::new(DIR), "an operator", id(1)).expect("creates");
     let first = by_operator(&disk);
@@ -363,7 +363,7 @@ fn where_an_operator_decides_nobody_stands_whose_log_names_another_at_its_end() 
     let (log, _) = member(&disk);
     let term = Term::new(9);
     let vote = Vote { term, voted_for: Some(id(2)) };
-    assert_eq!(told(|done| log.save_vote(vote, done)).recv_timeout(PATIENCE), Ok(Ok(())));
+    assert_eq!(told(|done| log.save_vote(vote, done)).recv_timeout(TIMEOUT), Ok(Ok(())));
     append(&log, vec![RawEntry { term, ..opening(id(2)) }]);
     log.close();
     let silent = by_operator(&disk);
@@ -455,7 +455,7 @@ fn a_founder_opens_an_epoch_of_its_own() {
 }
 
 #[test]
-fn fm_cfg8_a_joiner_that_restarts_before_it_was_fed_founds_nothing() {
+fn fm_cfg8_joiner_restarted_before_sync_does_not_bootstrap() {
     for fed in 0..3 {
         let disk = SimDisk::new(1);
         Wal::create_member(&share(&disk), Path::new(DIR), "joins", id(2)).expect("creates");
@@ -475,7 +475,7 @@ fn fm_cfg8_a_joiner_that_restarts_before_it_was_fed_founds_nothing() {
 
 /// Cut short anywhere, a recovery leaves the old cluster's log or goes on to be the new one's.
 #[test]
-fn fm_p2_a_recovery_is_whole_or_not_at_all() {
+fn fm_p2_recovery_is_atomic() {
     let (mut cuts, mut old) = (0, 0);
     for operation in 1.. {
         let disk = SimDisk::new(operation);
@@ -525,7 +525,7 @@ fn fm_p2_a_recovery_is_whole_or_not_at_all() {
 /// A killed process leaves entries that can be read and are not durable. A recovery that counts them makes
 /// them so first.
 #[test]
-fn a_recovery_counts_only_what_is_durable() {
+fn recovery_counts_only_durable_entries() {
     for operation in 1..60 {
         let disk = SimDisk::new(operation);
         plain(&disk);
@@ -552,7 +552,7 @@ fn a_recovery_counts_only_what_is_durable() {
 }
 
 #[test]
-fn a_fence_outlives_the_epochs_of_elections_that_were_known_when_it_was_set() {
+fn fence_survives_epochs_of_already_known_elections() {
     let disk = SimDisk::new(1);
     Wal::create_member(&share(&disk), Path::new(DIR), "lags", id(1)).expect("creates");
     let (log, _) = member(&disk);
@@ -560,7 +560,7 @@ fn a_fence_outlives_the_epochs_of_elections_that_were_known_when_it_was_set() {
     log.commit(Index::new(1)).expect("durable");
     // It has voted in term 2 and has the entry that opened its epoch, and lags in knowing it committed.
     let voted = told(|done| log.save_vote(Vote { term: Term::new(2), voted_for: Some(id(2)) }, done));
-    assert_eq!(voted.recv_timeout(PATIENCE), Ok(Ok(())));
+    assert_eq!(voted.recv_timeout(TIMEOUT), Ok(Ok(())));
     append(&log, vec![RawEntry { term: Term::new(2), ..opening(id(2)) }]);
     assert_eq!(log.fence().expect("fenced"), Epoch::new(1));
     log.commit(Index::new(2)).expect("durable");
@@ -581,7 +581,7 @@ fn a_fence_outlives_the_epochs_of_elections_that_were_known_when_it_was_set() {
 }
 
 #[test]
-fn a_directory_that_was_refused_is_not_started_again() {
+fn rejected_directory_cannot_restart() {
     let disk = SimDisk::new(1);
     plain(&disk);
     let (log, deaths) = member(&disk);
@@ -601,7 +601,7 @@ fn a_directory_that_was_refused_is_not_started_again() {
 }
 
 #[test]
-fn a_directory_that_members_refuse_at_once_is_marked_before_the_process_ends() {
+fn concurrent_rejections_mark_directory_before_exit() {
     for seed in 0..500 {
         let disk = SimDisk::new(seed);
         plain(&disk);
@@ -616,7 +616,7 @@ fn a_directory_that_members_refuse_at_once_is_marked_before_the_process_ends() {
 }
 
 #[test]
-fn what_is_cut_is_kept_aside_first_and_the_oldest_stay() {
+fn truncated_entries_are_saved_first_and_oldest_kept() {
     let disk = SimDisk::new(1);
     Wal::create_member(&share(&disk), Path::new(DIR), "aside", id(1)).expect("creates");
     let (log, _) = member(&disk);
@@ -624,21 +624,21 @@ fn what_is_cut_is_kept_aside_first_and_the_oldest_stay() {
     let batch = || RawEntry::batch(Term::new(1), id(1), &["event".into()]);
     let cut = || {
         let cut = told(|done| log.cut(Index::new(1), done));
-        assert_eq!(cut.recv_timeout(PATIENCE), Ok(Ok(())));
+        assert_eq!(cut.recv_timeout(TIMEOUT), Ok(Ok(())));
     };
     append(&log, vec![entry(Kind::Blank, "")]);
     cut();
     assert!(log.aside().is_empty(), "nothing that anybody asked for");
-    for number in 0..holdfast_log::ASIDE_FILES + 3 {
+    for number in 0..holdfast_log::TRUNCATED_ENTRY_FILES_MAX + 3 {
         // Larger than a segment, and of several.
         append(&log, (0..30).map(|_| batch()).collect());
         cut();
-        assert_eq!(log.aside().len(), (number + 1).min(holdfast_log::ASIDE_FILES));
+        assert_eq!(log.aside().len(), (number + 1).min(holdfast_log::TRUNCATED_ENTRY_FILES_MAX));
     }
     let kept = log.aside();
     drop(log);
     assert_eq!(wal::aside(&disk, Path::new(DIR)).expect("lists"), kept);
-    for aside in [&kept[0], &kept[holdfast_log::ASIDE_FILES - 1]] {
+    for aside in [&kept[0], &kept[holdfast_log::TRUNCATED_ENTRY_FILES_MAX - 1]] {
         assert_eq!((aside.first, aside.last), (Index::new(2), Index::new(31)));
         let content = disk.read(&aside.path).expect("reads");
         assert_eq!(content.windows(5).filter(|text| text == b"event").count(), 30);

@@ -143,7 +143,7 @@ impl Drop for Three {
 }
 
 #[test]
-fn fm_cfg6_a_damaged_end_is_taken_from_a_leader_that_proves_that_it_leads() {
+fn fm_cfg6_corrupt_tail_is_repaired_from_confirmed_leader() {
     let three = Three::new();
     three.write(40);
     let hurt = three.follower();
@@ -159,8 +159,8 @@ fn fm_cfg6_a_damaged_end_is_taken_from_a_leader_that_proves_that_it_leads() {
     // An isolated leader does not claim to lead.
     let leader = three.board.leader();
     three.board.cut(leader.node());
-    let asked = three.runtime.block_on(leader.answer(Question::Lead));
-    assert!(asked.is_err(), "{asked:?}");
+    let result = three.runtime.block_on(leader.answer(Question::Lead));
+    assert!(result.is_err(), "{result:?}");
     three.board.heal();
 
     let done = three.repair(hurt).expect("repaired");
@@ -173,7 +173,7 @@ fn fm_cfg6_a_damaged_end_is_taken_from_a_leader_that_proves_that_it_leads() {
 }
 
 #[test]
-fn fm_cfg6_what_a_read_finds_damaged_is_repaired_by_the_next_start() {
+fn fm_cfg6_corruption_found_by_read_is_repaired_on_restart() {
     let three = Three::new();
     three.write(60);
     let hurt = three.follower();

@@ -21,7 +21,7 @@ use std::{
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
 /// How long a credential helper of Docker may take.
-const CREDENTIAL_HELPER: DurationMs = DurationMs::from_secs(10);
+const CREDENTIAL_HELPER_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 
 /// A file in Docker's format. It is read for each request, so that new logins are used immediately.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,7 +189,7 @@ impl DockerConfig {
         if !helper.bytes().all(|each| each.is_ascii_alphanumeric() || b"-_.".contains(&each)) {
             return Err(fail("that is no name of one".into()));
         }
-        let asked = if registry == DOCKER_HUB { "https://index.docker.io/v1/" } else { registry };
+        let server_url = if registry == DOCKER_HUB { "https://index.docker.io/v1/" } else { registry };
         let run = async {
             let mut child = Command::new(format!("docker-credential-{helper}"))
                 .arg("get")
@@ -199,13 +199,13 @@ impl DockerConfig {
                 .kill_on_drop(true)
                 .spawn()?;
             let mut input = child.stdin.take().expect("it is piped");
-            input.write_all(asked.as_bytes()).await?;
+            input.write_all(server_url.as_bytes()).await?;
             drop(input);
             child.wait_with_output().await
         };
-        let done = tokio::time::timeout(Duration::from(CREDENTIAL_HELPER), run).await;
+        let done = tokio::time::timeout(Duration::from(CREDENTIAL_HELPER_TIMEOUT), run).await;
         let output = done
-            .map_err(|_| fail(format!("it takes longer than {}", CREDENTIAL_HELPER)))?
+            .map_err(|_| fail(format!("it takes longer than {}", CREDENTIAL_HELPER_TIMEOUT)))?
             .map_err(|error| fail(error.to_string()))?;
         if !output.status.success() {
             return Err(fail(format!("it ended with {}", output.status)));

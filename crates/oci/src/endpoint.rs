@@ -18,15 +18,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::OnceCell;
 
 /// How long a mirror that failed is not asked.
-const MIRROR_PAUSE: DurationMs = DurationMs::from_secs(60);
+const MIRROR_BACKOFF: DurationMs = DurationMs::from_secs(60);
 /// How long to back off from a rate-limiting registry that sends no `Retry-After`.
-pub(crate) const REGISTRY_PAUSE: DurationMs = DurationMs::from_secs(60);
+pub(crate) const REGISTRY_BACKOFF: DurationMs = DurationMs::from_secs(60);
 /// The longest pause, even if the registry asks for more.
-const REGISTRY_PAUSE_MAX: DurationMs = DurationMs::from_secs(3600);
+const REGISTRY_BACKOFF_MAX: DurationMs = DurationMs::from_secs(3600);
 /// How long a registry may take to accept a connection.
 const IMAGE_CONNECT: DurationMs = DurationMs::from_secs(10);
 /// The read timeout of a registry response.
-const IMAGE_STALL: DurationMs = DurationMs::from_secs(30);
+const IMAGE_READ_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 
 /// A registry or mirror.
 pub(crate) struct Endpoint {
@@ -143,7 +143,7 @@ impl Endpoint {
     /// Sends no requests to it for a while.
     pub(crate) fn pause(&self) {
         let user = self.user.get().and_then(|(user, _)| user.clone());
-        self.registries.pause((self.name.clone(), user), now().plus(MIRROR_PAUSE));
+        self.registries.pause((self.name.clone(), user), now().plus(MIRROR_BACKOFF));
     }
 
     /// Requests a manifest or blob. The response can be complete even if a part was requested.
@@ -329,7 +329,7 @@ impl Endpoint {
 
     /// The content of a response; `None` if it is longer than the limit of documents.
     pub(crate) async fn read(&self, mut response: Response) -> Result<Option<Vec<u8>>, FetchError> {
-        let limit = limits::IMAGE_DOCUMENT.bytes() as usize;
+        let limit = limits::IMAGE_METADATA_BYTES.bytes() as usize;
         let mut bytes = Vec::new();
         while let Some(more) = response.chunk().await.map_err(|error| self.broken(error))? {
             if bytes.len() + more.len() > limit {
@@ -354,8 +354,8 @@ impl Endpoint {
             }
             401 | 403 => self.unauthorized(status),
             429 | 503 if status.as_u16() == 429 || response.headers().contains_key(header::RETRY_AFTER) => {
-                let until = retry_after(response).unwrap_or_else(|| now().plus(REGISTRY_PAUSE));
-                let until = until.min(now().plus(REGISTRY_PAUSE_MAX));
+                let until = retry_after(response).unwrap_or_else(|| now().plus(REGISTRY_BACKOFF));
+                let until = until.min(now().plus(REGISTRY_BACKOFF_MAX));
                 let user = self.user.get().and_then(|(user, _)| user.clone());
                 self.registries.pause((self.name.clone(), user), until);
                 self.limited(until)
@@ -439,7 +439,7 @@ impl Endpoint {
 
 fn client(policy: holdfast_egress::Policy) -> Client {
     Client::new(policy, |builder| {
-        builder.connect_timeout(IMAGE_CONNECT.into()).read_timeout(IMAGE_STALL.into())
+        builder.connect_timeout(IMAGE_CONNECT.into()).read_timeout(IMAGE_READ_TIMEOUT.into())
     })
 }
 

@@ -92,11 +92,11 @@ impl Layout {
     }
 
     async fn bounded(&self, file: File, what: &str) -> Result<Vec<u8>, FetchError> {
-        let limit = limits::IMAGE_DOCUMENT.bytes();
+        let limit = limits::IMAGE_METADATA_BYTES.bytes();
         let mut bytes = Vec::new();
         file.take(limit + 1).read_to_end(&mut bytes).await.map_err(|error| self.unreachable(&error))?;
         if bytes.len() as u64 > limit {
-            let why = format!("it has more than {}", limits::IMAGE_DOCUMENT);
+            let why = format!("it has more than {}", limits::IMAGE_METADATA_BYTES);
             return Err(FetchError::invalid(&self.place, what, why));
         }
         Ok(bytes)

@@ -9,7 +9,7 @@ use std::fmt;
 /// Layers of an image.
 pub const IMAGE_LAYERS: usize = 128;
 /// One compressed layer of an image.
-const IMAGE_LAYER: ByteSize = ByteSize::from_mib(8 << 10);
+const IMAGE_LAYER_BYTES: ByteSize = ByteSize::from_mib(8 << 10);
 
 /// A reference to a document or blob.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -173,8 +173,8 @@ fn manifest(config: Descriptor, layers: Vec<Descriptor>) -> Result<ImageManifest
     if !CONFIGS.contains(&config.media_type.as_str()) {
         return Err(format!("it is an artifact ({}), not a container image", config.media_type));
     }
-    if config.size > limits::IMAGE_DOCUMENT.bytes() {
-        return Err(format!("its configuration has more than {}", limits::IMAGE_DOCUMENT));
+    if config.size > limits::IMAGE_METADATA_BYTES.bytes() {
+        return Err(format!("its configuration has more than {}", limits::IMAGE_METADATA_BYTES));
     }
     if layers.len() > IMAGE_LAYERS {
         return Err(format!("it has {} layers; at most {} are taken", layers.len(), IMAGE_LAYERS));
@@ -184,8 +184,8 @@ fn manifest(config: Descriptor, layers: Vec<Descriptor>) -> Result<ImageManifest
         if !LAYERS.contains(&layer.media_type.as_str()) {
             return Err(format!("a layer is of the unknown kind {:?}", layer.media_type));
         }
-        if layer.size > IMAGE_LAYER.bytes() {
-            return Err(format!("a layer has more than {}", IMAGE_LAYER));
+        if layer.size > IMAGE_LAYER_BYTES.bytes() {
+            return Err(format!("a layer has more than {}", IMAGE_LAYER_BYTES));
         }
         total = total.saturating_add(layer.size);
     }
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_gives_the_image_of_the_platform_and_never_an_attestation() {
+    fn index_selects_platform_image_not_attestation() {
         let entry = |os: &str, architecture: &str, digit: &str| {
             json!({"digest": format!("sha256:{}", digit.repeat(64)), "size": 1,
                    "platform": {"os": os, "architecture": architecture}})
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_must_fit_its_manifest_and_this_machine() {
+    fn config_must_match_manifest_and_platform() {
         let text =
             json!({"os": "linux", "architecture": "amd64", "rootfs": {"type": "layers", "diff_ids": []},
             "config": {"Cmd": ["/a"], "Entrypoint": null, "User": "7:8", "Env": ["A=b"], "StopSignal": ""}})

@@ -13,9 +13,9 @@ use reqwest::{Response, StatusCode, header};
 use std::time::Duration;
 
 /// How long a mirror may take to begin its answer, before its registry is asked.
-const MIRROR_ANSWER: DurationMs = DurationMs::from_secs(3);
+const MIRROR_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(3);
 /// The pause after the first of them; it doubles with each.
-const IMAGE_BREAK_PAUSE: DurationMs = DurationMs::from_ms(250);
+const IMAGE_DOWNLOAD_BACKOFF_MIN: DurationMs = DurationMs::from_ms(250);
 
 /// One repository of a registry.
 pub(crate) struct Registry {
@@ -65,14 +65,14 @@ impl Registry {
         let wanted = Wanted { kind: "manifests", which: tag_or_digest, accept: DOCUMENTS, part: None };
         for mirror in &self.mirrors {
             let fetched = async { mirror.read(mirror.get(&wanted).await?).await };
-            match tokio::time::timeout(MIRROR_ANSWER.into(), fetched).await {
+            match tokio::time::timeout(MIRROR_RESPONSE_TIMEOUT.into(), fetched).await {
                 Ok(Ok(Some(bytes))) if has_digest(tag_or_digest, &bytes) => return Ok(bytes),
                 Ok(Err(error)) if is_harmless(&error) => {}
                 _ => mirror.pause(),
             }
         }
         let bytes = self.own.read(self.own.get(&wanted).await?).await?;
-        let why = format!("its manifest has more than {}", limits::IMAGE_DOCUMENT);
+        let why = format!("its manifest has more than {}", limits::IMAGE_METADATA_BYTES);
         bytes.ok_or_else(|| FetchError::invalid(self.place(), self.own.what(tag_or_digest), why))
     }
 
@@ -81,7 +81,7 @@ impl Registry {
         let part = (have > 0).then(|| (have, size.saturating_sub(1)));
         let wanted = Wanted { kind: "blobs", which: digest.as_str(), accept: "*/*", part };
         for from in &self.mirrors {
-            match tokio::time::timeout(MIRROR_ANSWER.into(), from.get(&wanted)).await {
+            match tokio::time::timeout(MIRROR_RESPONSE_TIMEOUT.into(), from.get(&wanted)).await {
                 Ok(Ok(response)) if known(&response, have).is_some() => {
                     return Ok(Blob::new(from, response, have));
                 }
@@ -144,6 +144,6 @@ impl<'a> Blob<'a> {
 pub(crate) fn pause_after(breaks: u32) -> Duration {
     match breaks.checked_sub(1) {
         None => Duration::ZERO,
-        Some(before) => Duration::from(IMAGE_BREAK_PAUSE) * 2u32.saturating_pow(before),
+        Some(before) => Duration::from(IMAGE_DOWNLOAD_BACKOFF_MIN) * 2u32.saturating_pow(before),
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     Descriptor, FetchError, ImageManifest, Reference,
     digest_check::{Check, digest_of},
-    endpoint::REGISTRY_PAUSE,
+    endpoint::REGISTRY_BACKOFF,
     layout::Layout,
     manifest::Document,
     registries::{Login, Registries, now},
@@ -17,7 +17,7 @@ use tokio::{
 };
 
 /// How often in a row a download may break without a new byte before it fails.
-const IMAGE_BREAKS: u32 = 5;
+const IMAGE_DOWNLOAD_FAILURES_MAX: u32 = 5;
 
 /// Whether an operator has configured or approved the place of an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,10 +87,11 @@ impl Source {
     /// # Errors
     /// See [`FetchError`].
     pub async fn document(&self, wanted: &Descriptor) -> Result<Vec<u8>, FetchError> {
-        if wanted.size > limits::IMAGE_DOCUMENT.bytes() {
-            return Err(
-                self.invalid(wanted.digest.as_str(), &format!("it has more than {}", limits::IMAGE_DOCUMENT))
-            );
+        if wanted.size > limits::IMAGE_METADATA_BYTES.bytes() {
+            return Err(self.invalid(
+                wanted.digest.as_str(),
+                &format!("it has more than {}", limits::IMAGE_METADATA_BYTES),
+            ));
         }
         let mut bytes = Vec::new();
         self.blob(wanted, &mut bytes).await?;
@@ -160,10 +161,10 @@ impl Source {
                     };
                     failures = if has_progress { 0 } else { failures + 1 };
                     match error {
-                        error if failures >= IMAGE_BREAKS => return Err(error),
+                        error if failures >= IMAGE_DOWNLOAD_FAILURES_MAX => return Err(error),
                         FetchError::Unreachable { .. } => {}
                         // Only short pauses are waited for here.
-                        FetchError::Limited { until, .. } if until < now().plus(REGISTRY_PAUSE) => {
+                        FetchError::Limited { until, .. } if until < now().plus(REGISTRY_BACKOFF) => {
                             tokio::time::sleep(until.since(now()).into()).await;
                         }
                         error => return Err(error),

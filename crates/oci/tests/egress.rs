@@ -81,7 +81,7 @@ impl Parts {
 }
 
 #[tokio::test]
-async fn a_registry_cannot_send_this_machine_inside_unless_an_operator_allowed_it() {
+async fn registry_redirect_to_private_address_needs_allowlist() {
     let parts = Parts::new();
     let inner = Fake::start(parts.storage());
     let (port, manifest) = (inner.port, parts.manifest());

@@ -39,7 +39,7 @@ fn certificates(dir: &Path) {
 }
 
 #[tokio::test]
-async fn a_private_registry_with_its_own_authority_is_used_and_each_thing_missing_is_named() {
+async fn private_registry_works_and_reports_missing_settings() {
     let dir = tempfile::tempdir().expect("a directory");
     certificates(dir.path());
     let mut layout = Layout::new(dir.path().join("layout"));
@@ -69,15 +69,18 @@ async fn a_private_registry_with_its_own_authority_is_used_and_each_thing_missin
     let config = dir.path().join("config.json");
     let known = Registries::from(Policy::default())
         .with(Settings::read(&settings).expect("sound"), DockerConfig::at(&config));
-    for (login, says) in [
+    for (login, expected) in [
         (Login::None, "is private"),
         (Login::Machine, "is private"),
         (Login::User(wrong.clone()), "refuses the login of the user \"ci\""),
     ] {
-        let refused = pinned(&reference, &known, login).await.expect_err(says);
+        let refused = pinned(&reference, &known, login).await.expect_err(expected);
         let text = refused.to_string();
         assert!(matches!(refused, FetchError::Unauthorized { .. }), "{refused:?}");
-        assert!(text.contains(says) && text.contains(&format!("holdfast registries login {host}")), "{text}");
+        assert!(
+            text.contains(expected) && text.contains(&format!("holdfast registries login {host}")),
+            "{text}"
+        );
         assert!(!text.contains("hunter"), "{text}");
     }
     known.check(&host, wrong, Standing::Named).await.expect_err("a wrong password");
@@ -93,7 +96,7 @@ async fn a_private_registry_with_its_own_authority_is_used_and_each_thing_missin
 }
 
 #[tokio::test]
-async fn a_download_goes_on_where_it_broke_whatever_the_server_makes_of_ranges() {
+async fn download_resumes_with_or_without_range_support() {
     const CUT: usize = 40_000;
     let bytes: Vec<u8> = (0..100_000u32).flat_map(|nth| nth.to_le_bytes()).collect();
     let wanted: Descriptor = serde_json::from_value(serde_json::json!({
@@ -132,8 +135,8 @@ async fn retry_after_of_a_registry_is_respected() {
     let mut layout = Layout::new(dir.path().join("layout"));
     let one = layout.image("1", &[]);
     let manifest = fs::read(layout.blob_path(&one)).expect("written");
-    let (asked, bytes) = (AtomicUsize::new(0), manifest.clone());
-    let soon = Fake::start(move |_| match asked.fetch_add(1, Ordering::SeqCst) {
+    let (request_count, bytes) = (AtomicUsize::new(0), manifest.clone());
+    let soon = Fake::start(move |_| match request_count.fetch_add(1, Ordering::SeqCst) {
         0 => Answer::Later("1".into()),
         _ => Answer::Bytes(bytes.clone()),
     });
@@ -154,7 +157,7 @@ async fn retry_after_of_a_registry_is_respected() {
 }
 
 #[tokio::test]
-async fn tokens_are_requested_with_the_login_and_used_until_they_expire() {
+async fn tokens_use_credentials_and_are_cached_until_expiry() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut layout = Layout::new(dir.path().join("layout"));
     let one = layout.image("1", &[]);
@@ -162,7 +165,7 @@ async fn tokens_are_requested_with_the_login_and_used_until_they_expire() {
     let fake = Fake::start(move |_| Answer::NeedsToken(manifest.clone()));
     let reference = format!("127.0.0.1:{}/x:1", fake.port);
     let registries = Registries::from(Policy::default());
-    for (login, says) in [
+    for (login, expected) in [
         (user("ci", "hunter2"), "authorization: Basic Y2k6aHVudGVyMg=="),
         (Credential::identity_token("long lived".into()), "refresh_token=long+lived"),
     ] {
@@ -172,12 +175,14 @@ async fn tokens_are_requested_with_the_login_and_used_until_they_expire() {
             assert_eq!(found.expect("with a token"), one);
         }
         let heard = fake.heard.lock().expect("no test panics here").clone();
-        let asked: Vec<&String> = heard.iter().filter(|request| request.contains(" /token")).collect();
-        assert_eq!(asked.len(), 1, "one token for both: {heard:?}");
-        let asked = asked[0].to_ascii_lowercase();
+        let token_requests: Vec<&String> =
+            heard.iter().filter(|request| request.contains(" /token")).collect();
+        assert_eq!(token_requests.len(), 1, "one token for both: {heard:?}");
+        let token_requests = token_requests[0].to_ascii_lowercase();
         assert!(
-            asked.contains(&says.to_ascii_lowercase()) && asked.contains("repository%3ax%3apull"),
-            "{asked}"
+            token_requests.contains(&expected.to_ascii_lowercase())
+                && token_requests.contains("repository%3ax%3apull"),
+            "{token_requests}"
         );
     }
 }

@@ -69,7 +69,7 @@ async fn a_registry_is_pinned_by_tag_by_digest_and_through_an_index() {
 }
 
 #[tokio::test]
-async fn a_registry_that_misbehaves_is_refused_and_named() {
+async fn rejects_misbehaving_registry_by_name() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut layout = Layout::new(dir.path().join("layout"));
     let one = layout.image("1.0", &[]);

@@ -23,7 +23,7 @@ mod limits;
 mod loop_device;
 mod pool;
 mod program;
-mod room;
+mod reservations;
 mod snapshots;
 mod sys;
 mod volumes;

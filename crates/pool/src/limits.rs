@@ -25,5 +25,7 @@ pub(crate) const PROGRAM_TIME: DurationMs = DurationMs::from_secs(3600);
 /// Bytes of a program's output that are kept.
 pub(crate) const PROGRAM_OUTPUT_BYTES: usize = 600;
 
-const _: () =
-    assert!(HOST_FLOOR.bytes() > holdfast_types::limits::DISK_ENOUGH.bytes(), "growth causes no pressure");
+const _: () = assert!(
+    HOST_FLOOR.bytes() > holdfast_types::limits::DISK_RESUME_FREE_BYTES.bytes(),
+    "growth causes no pressure"
+);

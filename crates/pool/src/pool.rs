@@ -7,7 +7,7 @@ use crate::{
     layout::{Entry, GROWN_IMAGE, Image, Layout},
     loop_device::{self, LoopDevice, Role},
     program,
-    room::Ledger,
+    reservations::Ledger,
     sys,
 };
 use parking_lot::{Condvar, Mutex};

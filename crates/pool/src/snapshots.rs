@@ -8,7 +8,7 @@ use crate::{
     loop_device::{LoopDevice, Role},
     pool::Pool,
     program,
-    room::Reservation,
+    reservations::Reservation,
     sys,
 };
 use holdfast_types::{ByteSize, VolumeId};
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_guard_thaws_a_volume_when_its_parent_falls_silent() {
+    fn guard_thaws_volume_when_parent_is_unresponsive() {
         let dir = tempfile::tempdir().unwrap();
         let (pool, id) = (Pool::open(dir.path()), VolumeId::from_u128(1));
         let freeze_again = || {

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use std::io::Read;
 
 /// The largest file of a volume's repository that is read whole, also after decompression.
-pub(crate) const VOLUME_BACKUP_FILE: u64 = 256 << 20;
+pub(crate) const VOLUME_BACKUP_FILE_BYTES: u64 = 256 << 20;
 const NONCE: usize = 16;
 /// What encryption adds: a nonce before the data, and a tag after it.
 pub(crate) const OVERHEAD: u32 = 32;
@@ -78,7 +78,7 @@ impl Key {
     pub(crate) fn open_file<T: DeserializeOwned>(&self, sealed: &[u8]) -> Option<T> {
         let plain = self.open(sealed)?;
         match plain.split_first()? {
-            (&COMPRESSED, packed) => serde_json::from_slice(&unpack(packed, VOLUME_BACKUP_FILE)?).ok(),
+            (&COMPRESSED, packed) => serde_json::from_slice(&unpack(packed, VOLUME_BACKUP_FILE_BYTES)?).ok(),
             _ => serde_json::from_slice(&plain).ok(),
         }
     }

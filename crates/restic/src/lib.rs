@@ -16,9 +16,9 @@ mod error;
 mod open;
 
 mod backup;
+mod maintenance;
 mod restore;
 mod snapshot;
-mod upkeep;
 
 mod image;
 mod index;

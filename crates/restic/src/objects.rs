@@ -2,7 +2,7 @@
 
 use crate::{
     error::{Error, Result},
-    format::VOLUME_BACKUP_FILE,
+    format::VOLUME_BACKUP_FILE_BYTES,
     format::hash,
 };
 use bytes::Bytes;
@@ -150,7 +150,7 @@ impl Objects {
         let name = kind.name(id);
         let found = self.call(&name, |store, name| async move {
             let found = store.get(&name).await?;
-            if found.meta.size > VOLUME_BACKUP_FILE {
+            if found.meta.size > VOLUME_BACKUP_FILE_BYTES {
                 return Ok(None);
             }
             found.bytes().await.map(Some)

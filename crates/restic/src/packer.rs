@@ -24,7 +24,7 @@ use std::{
 /// The size from which a pack of a volume's repository is uploaded. An interrupted backup loses those in progress.
 pub(crate) const VOLUME_BACKUP_PACK: usize = 8 << 20;
 /// Chunks in one index file of a volume's repository.
-const VOLUME_BACKUP_INDEX: usize = 20_000;
+const VOLUME_BACKUP_INDEX_CHUNKS_MAX: usize = 20_000;
 
 pub(crate) struct Packer<'a> {
     repository: &'a Repository,
@@ -76,7 +76,7 @@ impl<'a> Packer<'a> {
             }
             open.0.extend_from_slice(&sealed);
             open.1.push(Blob { id, kind, offset, length, uncompressed_length });
-            if open.0.len() >= VOLUME_BACKUP_PACK || open.1.len() >= VOLUME_BACKUP_INDEX {
+            if open.0.len() >= VOLUME_BACKUP_PACK || open.1.len() >= VOLUME_BACKUP_INDEX_CHUNKS_MAX {
                 let full = mem::take(&mut *open);
                 drop(open);
                 self.upload(full)?;
@@ -110,7 +110,9 @@ impl<'a> Packer<'a> {
         let mut sent = guard(&self.sent);
         sent.packs.push(id);
         sent.unindexed.packs.push(Pack { id, blobs });
-        if sent.unindexed.packs.iter().map(|pack| pack.blobs.len()).sum::<usize>() < VOLUME_BACKUP_INDEX {
+        if sent.unindexed.packs.iter().map(|pack| pack.blobs.len()).sum::<usize>()
+            < VOLUME_BACKUP_INDEX_CHUNKS_MAX
+        {
             return Ok(());
         }
         let full = mem::take(&mut sent.unindexed);

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_their_limit_and_start_again() {
+    fn backoff_doubles_up_to_limit_and_resets() {
         let mut backoff = Backoff::restart();
         let waits: Vec<u128> = (0..12).map(|_| backoff.next_wait().as_millis()).collect();
         assert_eq!(waits[..5], [250, 500, 1000, 2000, 4000]);

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// For this long after a boot the clock may be unset, so the log's time is not set back to it.
-pub const CLOCK_BOOT: DurationMs = DurationMs::from_secs(180);
+pub const CLOCK_BOOT_GRACE_PERIOD: DurationMs = DurationMs::from_secs(180);
 
 /// A wall clock. It may jump forwards and backwards.
 pub trait Clock: Send + Sync + std::fmt::Debug {
@@ -23,7 +23,7 @@ pub trait Clock: Send + Sync + std::fmt::Debug {
     /// has no meaning outside this process, so do not store or display it.
     fn steady(&self) -> Timestamp;
 
-    /// Whether the machine has been up for [`CLOCK_BOOT`], long enough to set its clock. The kernel's
+    /// Whether the machine has been up for [`CLOCK_BOOT_GRACE_PERIOD`], long enough to set its clock. The kernel's
     /// own flag is not reliable: if the host of a virtual machine sets the clock, it never counts as
     /// synchronised.
     fn is_set(&self) -> bool {
@@ -56,7 +56,7 @@ impl Clock for SystemClock {
     }
 
     fn is_set(&self) -> bool {
-        since_boot() >= CLOCK_BOOT.as_ms()
+        since_boot() >= CLOCK_BOOT_GRACE_PERIOD.as_ms()
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_steady_time_goes_on_whatever_the_clock_is_set_to() {
+    fn monotonic_time_ignores_wall_clock_changes() {
         let (hour, day) = (DurationMs::from_secs(3600), DurationMs::from_secs(24 * 3600));
         let clock = SimClock::new(Timestamp::ZERO.plus(day));
         let begun = clock.steady();

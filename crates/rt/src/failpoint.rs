@@ -198,7 +198,7 @@ mod armed {
         use std::collections::BTreeSet;
 
         #[test]
-        fn a_file_says_where_how_often_and_how() {
+        fn parses_failpoint_name_count_and_action() {
             assert_eq!(asked(""), None);
             assert_eq!(asked("vote.own\n"), Some(("vote.own", 1, "")));
             assert_eq!(asked("promotion.told 3"), Some(("promotion.told", 3, "")));
@@ -206,7 +206,7 @@ mod armed {
         }
 
         #[test]
-        fn each_boundary_has_a_name_of_its_own() {
+        fn failpoint_names_are_unique() {
             let names: BTreeSet<&str> = Failpoint::ALL.iter().map(|boundary| boundary.name()).collect();
             assert_eq!(names.len(), Failpoint::ALL.len());
         }

@@ -39,4 +39,4 @@ pub use tasks::{JoinHandle, TaskGone, block_on, blocking, spawn, yield_now};
 
 // Limits that tests and benchmarks go by.
 pub use backoff::LINK_RETRY_MIN;
-pub use clock::CLOCK_BOOT;
+pub use clock::CLOCK_BOOT_GRACE_PERIOD;

@@ -141,7 +141,7 @@ pub async fn serve(listener: TcpListener, text: impl Fn() -> String + Send + Syn
 async fn answer(mut stream: TcpStream, text: &(impl Fn() -> String + Sync)) -> io::Result<()> {
     let mut request = Vec::with_capacity(512);
     while !request.windows(4).any(|end| end == b"\r\n\r\n") {
-        if request.len() > holdfast_types::limits::METRICS_REQUEST
+        if request.len() > holdfast_types::limits::METRICS_REQUEST_BYTES
             || stream.read_buf(&mut request).await? == 0
         {
             return Ok(());
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_cannot_break_out_of_its_line() {
+    fn label_values_are_escaped() {
         let mut page = Page::new("holdfast", None);
         page.line("x", &[("name", "a\"b\\c\nd")], 1);
         assert_eq!(page.into_text(), "holdfast_x{name=\"a\\\"b\\\\c\\nd\"} 1\n");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_counts_each_value_once_including_those_above_all_bounds() {
+    fn histogram_counts_each_value_once_including_overflow() {
         let (mut page, histogram) = (Page::new("holdfast", None), Histogram::default());
         for ms in [0, 1, 3, 3, 60_000] {
             histogram.observe(Duration::from_millis(ms));

@@ -64,7 +64,7 @@ mod tests {
     use std::time::Instant;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn a_moment_lasts_as_long_as_was_said_also_after_one_that_was_given_up() {
+    async fn waits_full_duration_even_after_cancelled_wait() {
         let mut moment = PreciseTimer::new();
         assert!(moment.0.is_some(), "the system has timers");
         for _ in 0..20 {
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn where_the_clock_stands_still_a_moment_does_not_pass_by_itself() {
+    async fn wait_follows_paused_clock() {
         let (begun, mut moment) = (tokio::time::Instant::now(), PreciseTimer::new());
         moment.wait(Duration::from_millis(5)).await;
         assert!(begun.elapsed() >= Duration::from_millis(5));

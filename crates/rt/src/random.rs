@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_dice() {
+    fn same_seed_gives_same_sequence() {
         let (one, other) = (SimRandom::new(7), SimRandom::new(7));
         assert!((0..100).all(|_| one.u128() == other.u128()));
         assert_ne!(SimRandom::new(7).u64(), SimRandom::new(8).u64());

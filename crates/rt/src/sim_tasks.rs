@@ -375,12 +375,12 @@ mod tests {
         let tasks = SimTasks::new(seed);
         let inside = tasks.clone();
         let seen = runtime().block_on(tasks.run(async move {
-            let (tell, told) = tokio::sync::watch::channel(0_u32);
+            let (tell, receiver) = tokio::sync::watch::channel(0_u32);
             let (send, mut got) = tokio::sync::mpsc::channel(100);
             for number in 0..10_u32 {
-                let (mut told, send) = (told.clone(), send.clone());
+                let (mut receiver, send) = (receiver.clone(), send.clone());
                 inside.spawn_in(Process(u64::from(1 + number % 3)), async move {
-                    while told.changed().await.is_ok() {
+                    while receiver.changed().await.is_ok() {
                         tokio::time::sleep(Duration::from_millis(u64::from(number % 4))).await;
                         if send.send(number).await.is_err() {
                             return;
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_order_and_another_gives_another() {
+    fn seed_determines_task_order() {
         for seed in 0..20 {
             assert_eq!(story(seed), story(seed));
         }
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_stops_goes_on_and_dies() {
+    fn process_can_be_paused_resumed_and_killed() {
         let (_, seen) = story(3);
         let of = |process: u32| seen.iter().filter(|number| **number % 3 == process - 1).count();
         assert_eq!(of(3), 15, "undisturbed");
@@ -426,23 +426,23 @@ mod tests {
     }
 
     #[test]
-    fn whoever_blocks_lets_its_own_process_run() {
+    fn blocking_task_lets_its_own_process_run() {
         let tasks = SimTasks::new(1);
         let inside = tasks.clone();
         let answer = runtime().block_on(tasks.run(async move {
-            let (tell, told) = std::sync::mpsc::sync_channel(1);
+            let (tell, receiver) = std::sync::mpsc::sync_channel(1);
             inside.spawn(async move {
                 crate::yield_now().await;
                 tell.send(7).expect("somebody waits");
             });
             inside.settle(|| false);
-            told.try_recv()
+            receiver.try_recv()
         }));
         assert_eq!(answer, Ok(7));
     }
 
     #[test]
-    fn a_panic_is_kept_and_ends_only_its_task() {
+    fn panic_is_recorded_and_ends_only_its_task() {
         let tasks = SimTasks::new(1);
         let inside = tasks.clone();
         let gone = runtime().block_on(tasks.run(async move {

@@ -79,7 +79,7 @@ mod tests {
     use std::sync::atomic::AtomicU32;
 
     #[test]
-    fn tasks_run_where_they_are_told_to() {
+    fn thread_spawner_runs_task() {
         let count = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&count);
         let task = Box::new(move || {

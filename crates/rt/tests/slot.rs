@@ -11,7 +11,7 @@ fn slot(disk: &SimDisk) -> Slot {
 }
 
 #[test]
-fn what_was_stored_last_is_loaded() {
+fn loads_last_stored_value() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = || Slot::open(Arc::new(RealDisk), dir.path(), "plan").expect("opens");
     assert_eq!(open().load().expect("loads"), None);
@@ -23,7 +23,7 @@ fn what_was_stored_last_is_loaded() {
 }
 
 #[test]
-fn damage_at_any_byte_is_found_named_and_kept_aside() {
+fn corruption_at_any_byte_is_reported_and_quarantined() {
     let store_two = |disk: &SimDisk| {
         let mut slot = slot(disk);
         slot.store(b"older").expect("stores");
@@ -50,7 +50,7 @@ fn damage_at_any_byte_is_found_named_and_kept_aside() {
 }
 
 #[test]
-fn damage_without_a_previous_content_is_an_error_that_names_the_file() {
+fn corruption_without_fallback_fails_with_file_name() {
     let disk = SimDisk::new(1);
     slot(&disk).store(b"only").expect("stores");
     disk.damage(&Path::new(DIR).join("plan"), |bytes| bytes[30] ^= 1);
@@ -101,7 +101,7 @@ fn a_store_survives_a_crash_at_every_operation() {
 }
 
 #[test]
-fn a_full_disk_leaves_the_content_before() {
+fn full_disk_keeps_previous_content() {
     let disk = SimDisk::new(3);
     slot(&disk).store(b"before").expect("stores");
     disk.set_capacity(Some(disk.used() + 100));
@@ -113,7 +113,7 @@ fn a_full_disk_leaves_the_content_before() {
 }
 
 #[test]
-fn a_replaced_file_is_old_or_new() {
+fn file_replacement_is_atomic() {
     for seed in 0..500 {
         let disk = SimDisk::new(seed);
         let path = Path::new("/data/file");
@@ -129,7 +129,7 @@ fn a_replaced_file_is_old_or_new() {
 
 /// The contract that storage code relies on, and what a careless program would trip over.
 #[test]
-fn the_simulated_disk_forgets_what_was_not_synced() {
+fn simulated_disk_drops_unsynced_writes() {
     let mut lost_content = 0;
     let mut lost_names = 0;
     let mut torn = 0;
@@ -152,7 +152,7 @@ fn the_simulated_disk_forgets_what_was_not_synced() {
 }
 
 #[test]
-fn a_failed_sync_is_not_mended_by_the_next() {
+fn later_sync_does_not_recover_failed_sync() {
     let mut lost = 0;
     for seed in 0..100 {
         let disk = SimDisk::new(seed);
@@ -171,7 +171,7 @@ fn a_failed_sync_is_not_mended_by_the_next() {
 }
 
 #[test]
-fn a_lock_is_held_by_one_and_named() {
+fn lock_is_exclusive_and_named_in_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("lock");
     let held = RealDisk.lock(&path, "pid 1").expect("locks");
@@ -206,7 +206,7 @@ fn the_real_disk_reserves_space_that_reads_as_zeroes() {
 }
 
 #[test]
-fn files_are_for_their_owner_alone() {
+fn files_have_owner_only_permissions() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().expect("a directory");
     let mode = |name: &str| {
@@ -230,7 +230,7 @@ fn files_are_for_their_owner_alone() {
 }
 
 #[test]
-fn what_makes_no_sense_to_its_reader_gives_way_to_what_was_before() {
+fn undecodable_content_falls_back_to_previous() {
     let disk = SimDisk::new(1);
     slot(&disk).store(b"older").expect("stores");
     slot(&disk).store(b"newer").expect("stores");

@@ -145,10 +145,10 @@ async fn commands(core: &Core, number: &mut u64) -> Vec<u64> {
         let token = NewToken { name: name(format!("reader-{number}")), hash, expires: None };
         let command =
             Command::Token(TokenCommand::Create { org: OrgId::from_u128(1), role: Role::Viewer, token });
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let answer = core.submit(command, Actor::System, None).await;
         assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
-        took.push(asked.elapsed().as_micros() as u64);
+        took.push(requested_at.elapsed().as_micros() as u64);
     }
     took.sort_unstable();
     took

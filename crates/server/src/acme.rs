@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_failures_are_written_ever_more_rarely() {
+    fn repeated_failures_are_recorded_with_backoff() {
         let (mut stored, mut written) = (Renewal::default(), 0);
         for new in (1..=100_000).map(|nth| failed(nth, Cause::Dns, "no address")) {
             if !is_repetition(&stored, &new) {

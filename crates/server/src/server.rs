@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_host_to_which_providers_send_browsers_is_reserved() {
+    async fn oidc_redirect_host_is_reserved() {
         let dir = tempfile::tempdir().expect("a directory");
         let providers =
             providers::Settings { url: "https://console.example:7070".into(), providers: Vec::new() };
@@ -620,7 +620,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_does_not_outlive_its_writer() {
+    async fn server_stops_when_its_writer_stops() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut server = Server::start(config(dir.path())).await.expect("it starts");
         let failing = Task::spawn("the writer", |_| async { panic!("as a writer might") });

@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 
 const CLUSTER: &str = "one";
 /// Longer than anything here takes; reached only when something is wrong.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn id(number: u128) -> NodeId {
     NodeId::from_u128(number)
@@ -74,7 +74,7 @@ fn at(address: SocketAddr) -> Member {
 
 /// Waits, bounded, for what must come.
 async fn soon<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = look() {
             return found;
@@ -94,7 +94,7 @@ impl Caller {
 
     fn ask(&self, to: u128, address: SocketAddr, text: &str) -> JoinHandle<Result<Bytes, TransportError>> {
         let text = Bytes::copy_from_slice(text.as_bytes());
-        tokio::spawn(self.0.call(id(to), &at(address), text, PATIENCE))
+        tokio::spawn(self.0.call(id(to), &at(address), text, TIMEOUT))
     }
 
     async fn asked(&self, to: u128, address: SocketAddr, text: &str) -> Result<Bytes, TransportError> {
@@ -227,11 +227,11 @@ fn refusal(answer: Result<Bytes, TransportError>) -> String {
 }
 
 #[tokio::test]
-async fn a_member_is_asked_and_answers() {
+async fn peer_request_gets_response() {
     let authority = authority();
     let (caller, served) =
         (Caller::new(tls(&authority, 1)), Served::new(tls(&authority, 2), Echo::default()).await);
-    for length in [0, 1, holdfast_server::PEER_PIECE + 1, holdfast_server::PEER_MESSAGE] {
+    for length in [0, 1, holdfast_server::PEER_CHUNK_BYTES + 1, holdfast_server::PEER_MESSAGE] {
         let text = "x".repeat(length);
         assert_eq!(caller.asked(2, served.address, &text).await.expect("answered"), text);
     }
@@ -247,14 +247,14 @@ async fn a_member_is_asked_and_answers() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_back_is_asked_without_a_pause() {
+async fn returning_peer_is_contacted_without_backoff() {
     let authority = authority();
     let caller = Caller::new(tls(&authority, 1));
     let listener = TcpListener::bind(any_port()).await.expect("a port");
     let address = listener.local_addr().expect("bound");
     drop(listener);
     // Until it rests for long between two tries.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let why = caller.asked(2, address, "there?").await.expect_err("nobody listens").to_string();
         let rest =
@@ -271,7 +271,7 @@ async fn a_member_that_is_back_is_asked_without_a_pause() {
 }
 
 #[tokio::test]
-async fn one_of_another_authority_is_refused() {
+async fn rejects_peer_from_other_ca() {
     let (ours, theirs) = (authority(), authority());
     let served = Served::new(tls(&ours, 1), Echo::default()).await;
     let foreign = Caller::new(tls(&theirs, 2));
@@ -294,7 +294,7 @@ async fn one_of_another_authority_is_refused() {
 }
 
 #[tokio::test]
-async fn whoever_hangs_up_or_falls_silent_was_not_refused() {
+async fn hangup_or_timeout_is_not_recorded_as_rejection() {
     let authority = authority();
     let served = Served::new(tls(&authority, 1), Echo::default()).await;
     let mut probe = TcpStream::connect(served.address).await.expect("it listens");
@@ -312,7 +312,7 @@ async fn whoever_hangs_up_or_falls_silent_was_not_refused() {
 }
 
 #[tokio::test]
-async fn one_of_another_cluster_is_refused() {
+async fn rejects_peer_from_other_cluster() {
     let authority = authority();
     let served = Served::new(tls(&authority, 1), Echo::default()).await;
     let caller = Caller::new(tls(&authority, 2).claiming("other", id(2)));
@@ -325,7 +325,7 @@ async fn one_of_another_cluster_is_refused() {
 }
 
 #[tokio::test]
-async fn one_that_claims_to_be_another_is_refused() {
+async fn rejects_peer_impersonating_another() {
     let authority = authority();
     let served = Served::new(tls(&authority, 1), Echo::default()).await;
     let caller = Caller::new(tls(&authority, 2).claiming(CLUSTER, id(3)));
@@ -341,7 +341,7 @@ async fn one_that_claims_to_be_another_is_refused() {
 }
 
 #[tokio::test]
-async fn one_that_speaks_another_version_is_told() {
+async fn version_mismatch_is_reported_to_peer() {
     let authority = authority();
     let served = Served::new(tls(&authority, 1), Echo::default()).await;
     let own = identity(&authority, 2);
@@ -373,12 +373,12 @@ async fn a_frame_above_the_limit_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn a_greeting_may_not_be_long() {
+async fn rejects_oversized_handshake() {
     let authority = authority();
     let served = Served::new(tls(&authority, 1), Echo::default()).await;
     let own = identity(&authority, 2);
     let mut stream = raw(&own, &own, id(1), served.address).await;
-    stream.write_all(&frame(holdfast_server::PEER_HELLO + 1, 1, &[])).await.expect("written");
+    stream.write_all(&frame(holdfast_server::PEER_HELLO_BYTES + 1, 1, &[])).await.expect("written");
     assert!(heard(&mut stream).await.1.contains("maximum"));
 }
 
@@ -388,7 +388,7 @@ async fn slow_requests_do_not_hold_up_a_quick_one() {
     let gate = Some(Semaphore::new(0));
     let served = Served::new(tls(&authority, 1), Echo { gate, ..Echo::default() }).await;
     let caller = Caller::new(tls(&authority, 2));
-    let text = "slow".repeat(holdfast_server::PEER_PIECE);
+    let text = "slow".repeat(holdfast_server::PEER_CHUNK_BYTES);
     let slow: Vec<_> = (0..64).map(|_| caller.ask(1, served.address, &text)).collect();
     soon("all of them to be under way", || (served.begun() == 64).then_some(())).await;
     assert_eq!(caller.asked(1, served.address, "quick").await.expect("answered"), "quick");
@@ -412,7 +412,7 @@ async fn slow_requests_do_not_hold_up_a_quick_one() {
 }
 
 #[tokio::test]
-async fn a_broken_connection_says_what_may_have_been_heard() {
+async fn broken_connection_distinguishes_lost_from_unreachable() {
     let authority = authority();
     let gate = Some(Semaphore::new(0));
     let served = Served::new(tls(&authority, 1), Echo { gate, ..Echo::default() }).await;
@@ -427,7 +427,7 @@ async fn a_broken_connection_says_what_may_have_been_heard() {
     assert!(!caller.health(1).connected && caller.health(1).last_failure.is_some());
 
     let again = Served::at(address, tls(&authority, 1), Echo::default()).await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = caller.asked(1, address, "hello").await {
         assert!(matches!(error, TransportError::Unreachable(_)), "{error}");
         assert!(Instant::now() < deadline, "{error}");
@@ -439,7 +439,7 @@ async fn a_broken_connection_says_what_may_have_been_heard() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_away_is_not_hammered() {
+async fn unreachable_peer_is_retried_with_backoff() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let (address, tries) = (listener.local_addr().expect("bound"), Arc::new(AtomicUsize::new(0)));
     let counted = Arc::clone(&tries);
@@ -460,7 +460,7 @@ async fn a_member_that_is_away_is_not_hammered() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_removed_is_refused() {
+async fn rejects_removed_member() {
     let authority = authority();
     let gate = Some(Semaphore::new(0));
     let served = Served::new(tls(&authority, 1), Echo { gate, ..Echo::default() }).await;
@@ -482,7 +482,7 @@ async fn a_member_that_was_removed_is_refused() {
 }
 
 #[test]
-fn an_identity_is_kept_for_its_owner_alone() {
+fn identity_is_readable_by_owner_only() {
     let dir = tempfile::tempdir().expect("a directory");
     let made = authority();
     assert!(Identity::load(dir.path(), CLUSTER, id(1)).expect("nothing there").is_none());
@@ -505,7 +505,7 @@ fn an_identity_is_kept_for_its_owner_alone() {
 }
 
 #[test]
-fn what_does_not_belong_together_is_named() {
+fn mismatched_identity_files_are_named_in_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let (made, peer) = (authority(), dir.path().join("peer"));
     let load = || Identity::load(dir.path(), CLUSTER, id(1)).map(|_| ()).expect_err("not usable").to_string();
@@ -703,7 +703,7 @@ fn a_leader_that_stops_is_replaced_over_tls() {
 }
 
 #[test]
-fn a_voter_that_is_removed_is_not_heard() {
+fn removed_voter_is_ignored() {
     let cluster = Cluster::of(3);
     let leader = cluster.leader();
     cluster.append(&leader, 10);
@@ -714,7 +714,7 @@ fn a_voter_that_is_removed_is_not_heard() {
     let (asks, to) = (cluster.running[&gone].transport.clone(), leader.node());
     let why = cluster.soon("a refusal", || {
         let _left_on_the_line =
-            cluster.runtime.spawn(asks.call(to, &cluster.members[&to], Bytes::new(), PATIENCE));
+            cluster.runtime.spawn(asks.call(to, &cluster.members[&to], Bytes::new(), TIMEOUT));
         let (_, why) = asks.health().remove(&to)?.last_failure?;
         why.contains("not a member").then_some(why)
     });

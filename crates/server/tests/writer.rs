@@ -92,7 +92,7 @@ impl Log for Failing {
     }
 }
 
-struct World {
+struct WriterFixture {
     log: Arc<Failing>,
     clock: Arc<holdfast_rt::SimClock>,
     core: Core,
@@ -102,28 +102,28 @@ struct World {
 
 const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
 
-fn open(log: Arc<Failing>) -> World {
+fn open(log: Arc<Failing>) -> WriterFixture {
     let clock = Arc::new(holdfast_rt::SimClock::new(START));
     let random = Arc::new(holdfast_rt::SimRandom::new(7));
     let (core, driver) = Core::open(log.clone(), clock.clone(), random).expect("an empty log folds");
     let stop = CancellationToken::new();
     let driver = tokio::spawn(driver.run(stop.clone()));
-    World { log, clock, core, stop, driver }
+    WriterFixture { log, clock, core, stop, driver }
 }
 
-impl World {
+impl WriterFixture {
     async fn begun() -> Self {
         let log = Arc::new(Failing::default());
-        let world = open(log);
+        let fixture = open(log);
         let owner = NewToken { name: "owner".parse().expect("a name"), hash: [1; 32], expires: None };
         let command = Command::Cluster(ClusterCommand::Bootstrap {
             cluster: "c".into(),
             org: "main".parse().expect("a name"),
             owner,
         });
-        let answer = world.core.submit(command, Actor::System, None).await;
+        let answer = fixture.core.submit(command, Actor::System, None).await;
         assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
-        world
+        fixture
     }
 
     fn request(&self, n: u128) -> RequestId {
@@ -162,150 +162,150 @@ fn event_of(answer: &Answer) -> EventId {
 }
 
 #[tokio::test]
-async fn a_request_sent_again_gets_its_first_answer_also_after_a_restart() {
-    let world = World::begun().await;
-    let first = world.token(9, "reader").await;
-    let again = world.token(9, "reader").await;
+async fn retry_returns_first_response_even_after_restart() {
+    let fixture = WriterFixture::begun().await;
+    let first = fixture.token(9, "reader").await;
+    let again = fixture.token(9, "reader").await;
     assert_eq!(event_of(&first), event_of(&again));
     assert!(matches!(again, Answer::Executed { replayed: true, .. }));
-    let other = world.token(9, "writer").await;
+    let other = fixture.token(9, "writer").await;
     assert!(
         matches!(&other, Answer::Refused { code, event: None, .. } if code == "request_id_reused"),
         "{other:?}"
     );
-    let head = world.core.head().event;
-    let world = world.reopen().await;
-    let after = world.token(9, "reader").await;
+    let head = fixture.core.head().event;
+    let fixture = fixture.reopen().await;
+    let after = fixture.token(9, "reader").await;
     assert_eq!(event_of(&first), event_of(&after));
-    assert_eq!(world.core.head().event, head, "nothing was written for a copy");
+    assert_eq!(fixture.core.head().event, head, "nothing was written for a copy");
 }
 
 #[tokio::test]
-async fn a_full_disk_is_certainly_not_executed_and_the_request_may_come_again() {
-    let world = World::begun().await;
-    let head = world.core.head().event;
-    world.log.script.lock().expect("one test").push(AppendError::NoSpace);
-    let refused = world.token(5, "reader").await;
+async fn full_disk_reports_not_executed_and_allows_retry() {
+    let fixture = WriterFixture::begun().await;
+    let head = fixture.core.head().event;
+    fixture.log.script.lock().expect("one test").push(AppendError::NoSpace);
+    let refused = fixture.token(5, "reader").await;
     assert!(matches!(refused, Answer::Unavailable { storage_full: true, .. }), "{refused:?}");
-    assert_eq!(world.core.state().head, head);
-    assert!(world.core.is_full(), "it can be told without writing");
-    let later = world.token(5, "reader").await;
-    assert!(!world.core.is_full(), "and is over with the first write that fits");
+    assert_eq!(fixture.core.state().head, head);
+    assert!(fixture.core.is_full(), "it can be told without writing");
+    let later = fixture.token(5, "reader").await;
+    assert!(!fixture.core.is_full(), "and is over with the first write that fits");
     assert!(
         matches!(later, Answer::Executed { replayed: false, .. }),
         "the overlay was thrown away: {later:?}"
     );
-    assert_eq!(world.core.state().tokens.len(), 2);
+    assert_eq!(fixture.core.state().tokens.len(), 2);
 }
 
 #[tokio::test]
-async fn what_the_log_cannot_say_nobody_says() {
-    let world = World::begun().await;
-    world.log.script.lock().expect("one test").push(AppendError::Unknown);
-    let unknown = world.token(5, "reader").await;
+async fn unknown_append_result_reports_unknown_outcome() {
+    let fixture = WriterFixture::begun().await;
+    fixture.log.script.lock().expect("one test").push(AppendError::Unknown);
+    let unknown = fixture.token(5, "reader").await;
     assert!(matches!(unknown, Answer::Unknown { .. }), "{unknown:?}");
 }
 
 /// What was decided on a batch in doubt is in doubt as well: here a copy of the very request, which
 /// has nothing to write of its own.
 #[tokio::test]
-async fn what_rests_on_a_batch_in_doubt_is_in_doubt() {
-    let world = Arc::new(World::begun().await);
-    world.log.inner.hold();
+async fn writes_depending_on_in_doubt_batch_are_in_doubt() {
+    let fixture = Arc::new(WriterFixture::begun().await);
+    fixture.log.inner.hold();
     let copies: Vec<_> = (0..3)
         .map(|_| {
-            let world = world.clone();
-            tokio::spawn(async move { world.token(5, "reader").await })
+            let fixture = fixture.clone();
+            tokio::spawn(async move { fixture.token(5, "reader").await })
         })
         .collect();
     // Decided and waiting: an append after the end that is durable is refused.
     loop {
-        let probe = world.log.inner.append(EventId::ZERO, Batch::new(vec![vec![0].into()])).await;
+        let probe = fixture.log.inner.append(EventId::ZERO, Batch::new(vec![vec![0].into()])).await;
         match probe {
-            Err(AppendError::HeadMoved { head }) if head > world.log.head().event => break,
+            Err(AppendError::HeadMoved { head }) if head > fixture.log.head().event => break,
             _ => tokio::task::yield_now().await,
         }
     }
     let late = tokio::spawn({
-        let world = world.clone();
-        async move { world.token(5, "reader").await }
+        let fixture = fixture.clone();
+        async move { fixture.token(5, "reader").await }
     });
-    while world.core.queued() > 0 {
+    while fixture.core.queued() > 0 {
         tokio::task::yield_now().await;
     }
-    world.log.inner.fail_held(AppendError::Unknown);
+    fixture.log.inner.fail_held(AppendError::Unknown);
     for copy in copies.into_iter().chain([late]) {
         let answer = copy.await.expect("no panic");
         assert!(matches!(answer, Answer::Unknown { .. }), "{answer:?}");
     }
     // The log has stopped; nothing that it refuses from now on is known for certain.
-    let after = world.token(6, "reader").await;
+    let after = fixture.token(6, "reader").await;
     assert!(matches!(after, Answer::Unknown { .. }), "{after:?}");
-    assert!(world.core.in_doubt());
+    assert!(fixture.core.in_doubt());
 }
 
 /// Found by the simulator: what was decided on a lost batch was published once another node had written
 /// as many events, and the state was not the fold of the log.
 #[tokio::test]
-async fn what_rests_on_a_lost_batch_is_not_published_when_another_node_wrote_in_its_place() {
-    let other = World::begun().await;
+async fn writes_depending_on_overwritten_batch_are_not_published() {
+    let other = WriterFixture::begun().await;
     let begun = other.core.head().event;
     other.token(6, "other").await;
     let events = other.log.read(begun, usize::MAX).expect("reads");
 
-    let world = Arc::new(World::begun().await);
-    assert_eq!(world.core.head().event, begun);
-    let let_go = world.log.late.clone().lock_owned().await;
+    let fixture = Arc::new(WriterFixture::begun().await);
+    assert_eq!(fixture.core.head().event, begun);
+    let let_go = fixture.log.late.clone().lock_owned().await;
     let events = events.into_iter().map(|record| record.bytes).collect();
-    *world.log.usurper.lock().expect("one test") = Some(Batch::new(events));
+    *fixture.log.usurper.lock().expect("one test") = Some(Batch::new(events));
     let ask = || {
-        let world = world.clone();
-        tokio::spawn(async move { world.token(5, "reader").await })
+        let fixture = fixture.clone();
+        tokio::spawn(async move { fixture.token(5, "reader").await })
     };
     let first = ask();
-    let mut durable = world.log.subscribe();
+    let mut durable = fixture.log.subscribe();
     durable.wait_for(|head| *head > begun).await.expect("the other node writes");
     // A copy, which has nothing to write and rests on the first.
     let copy = ask();
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
-    assert_eq!(world.core.queued(), 0, "both are decided");
+    assert_eq!(fixture.core.queued(), 0, "both are decided");
     drop(let_go);
     for answer in [first, copy] {
         let answer = answer.await.expect("answered");
         assert!(matches!(answer, Answer::Unknown { .. }), "{answer:?}");
     }
-    world.core.wait_for(world.core.head().event).await.expect("it follows the log");
-    let state = world.core.state();
+    fixture.core.wait_for(fixture.core.head().event).await.expect("it follows the log");
+    let state = fixture.core.state();
     let names: Vec<String> = state.tokens.values().map(|token| token.name.to_string()).collect();
     assert!(names.contains(&"other".to_owned()) && !names.contains(&"reader".to_owned()), "{names:?}");
 }
 
 #[tokio::test]
-async fn a_view_that_was_set_aside_is_rebuilt_under_writes_without_a_gap() {
-    let world = World::begun().await;
-    world.core.save_snapshot().expect("saved");
-    world.log.lose.store(true, Ordering::SeqCst);
-    let world = world.reopen().await;
+async fn discarded_view_is_rebuilt_under_writes_without_gaps() {
+    let fixture = WriterFixture::begun().await;
+    fixture.core.save_snapshot().expect("saved");
+    fixture.log.lose.store(true, Ordering::SeqCst);
+    let fixture = fixture.reopen().await;
     let apps = holdfast_domain::view::NAMES[0];
-    assert!(world.core.with_views(|views| views.quarantined(apps).is_some()), "a view met a gap");
+    assert!(fixture.core.with_views(|views| views.quarantined(apps).is_some()), "a view met a gap");
 
-    let (reached, told) = oneshot::channel();
+    let (reached, receiver) = oneshot::channel();
     let (go, gone) = std::sync::mpsc::sync_channel(1);
-    *world.log.pause.lock().expect("one test") = Some(Pause { reached, go: gone });
-    let core = world.core.clone();
+    *fixture.log.pause.lock().expect("one test") = Some(Pause { reached, go: gone });
+    let core = fixture.core.clone();
     let rebuilding = tokio::spawn(async move { core.rebuild(apps.to_owned()).await });
-    told.await.expect("it folds");
+    receiver.await.expect("it folds");
     // While it folds, the log goes on, and the other views with it.
-    let event = event_of(&world.token(6, "reader").await);
-    world.core.wait_for(event).await.expect("visible");
+    let event = event_of(&fixture.token(6, "reader").await);
+    fixture.core.wait_for(event).await.expect("visible");
     go.send(()).expect("it waits");
     let rebuilt = rebuilding.await.expect("no panic").expect("readable").expect("known");
     assert_eq!((rebuilt.events, rebuilt.before == rebuilt.after), (event.get(), false));
-    let event = event_of(&world.token(7, "reader").await);
-    world.core.wait_for(event).await.expect("visible");
-    world.core.with_views(|views| {
+    let event = event_of(&fixture.token(7, "reader").await);
+    fixture.core.wait_for(event).await.expect("visible");
+    fixture.core.with_views(|views| {
         assert_eq!(views.quarantined(apps), None);
         assert_eq!(views.checkpoint(apps), Some(event));
     });
@@ -313,56 +313,56 @@ async fn a_view_that_was_set_aside_is_rebuilt_under_writes_without_a_gap() {
 
 #[tokio::test]
 async fn nothing_is_visible_before_the_state_reflects_it() {
-    let world = Arc::new(World::begun().await);
-    let held = world.log.late.clone().lock_owned().await;
-    let mut durable = world.log.subscribe();
+    let fixture = Arc::new(WriterFixture::begun().await);
+    let held = fixture.log.late.clone().lock_owned().await;
+    let mut durable = fixture.log.subscribe();
     let writing = tokio::spawn({
-        let world = world.clone();
-        async move { world.token(5, "reader").await }
+        let fixture = fixture.clone();
+        async move { fixture.token(5, "reader").await }
     });
-    let head = world.core.state().head;
+    let head = fixture.core.state().head;
     let event = *durable.wait_for(|at| *at > head).await.expect("it is written");
-    let waiting = world.core.wait_for(event);
+    let waiting = fixture.core.wait_for(event);
     tokio::pin!(waiting);
     assert!(futures_util::poll!(&mut waiting).is_pending(), "the state has not got there");
     drop(held);
     waiting.await.expect("visible");
-    assert!(world.core.state().head >= event);
+    assert!(fixture.core.state().head >= event);
     writing.await.expect("no panic");
 }
 
 #[tokio::test]
-async fn one_time_goes_by_for_everybody_after_a_clock_was_set_back() {
-    let world = World::begun().await;
+async fn time_stays_monotonic_after_clock_is_set_back() {
+    let fixture = WriterFixture::begun().await;
     let hour = holdfast_types::DurationMs::from_secs(3600);
-    world.clock.advance(hour);
-    let ahead = world.core.now();
-    world.token(5, "reader").await;
-    world.clock.set(START);
-    assert_eq!(world.core.state().at, ahead);
-    let first = world.core.now();
+    fixture.clock.advance(hour);
+    let ahead = fixture.core.now();
+    fixture.token(5, "reader").await;
+    fixture.clock.set(START);
+    assert_eq!(fixture.core.state().at, ahead);
+    let first = fixture.core.now();
     assert!(first >= ahead, "never behind the newest event");
     let begun = std::time::Instant::now();
-    while world.core.now() <= first {
+    while fixture.core.now() <= first {
         assert!(begun.elapsed().as_secs() < 10, "waits must end, though the clock is behind");
         tokio::task::yield_now().await;
     }
-    world.clock.set(ahead.plus(hour));
-    assert_eq!(world.core.now(), ahead.plus(hour), "and once it has caught up, the clock leads");
+    fixture.clock.set(ahead.plus(hour));
+    assert_eq!(fixture.core.now(), ahead.plus(hour), "and once it has caught up, the clock leads");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_from_a_later_time_goes_on_and_is_set_back_once_the_clock_is_steady() {
-    let (world, day) = (World::begun().await, holdfast_types::DurationMs::from_secs(24 * 3600));
-    let old = world.request(5);
-    event_of(&world.token_by(old, "reader").await);
-    world.clock.set(START.plus(day).plus(day));
-    let late = world.request(6);
-    event_of(&world.token_by(late, "reader").await);
-    let ahead = world.core.state().at;
+async fn future_dated_log_continues_and_resets_once_clock_is_steady() {
+    let (fixture, day) = (WriterFixture::begun().await, holdfast_types::DurationMs::from_secs(24 * 3600));
+    let old = fixture.request(5);
+    event_of(&fixture.token_by(old, "reader").await);
+    fixture.clock.set(START.plus(day).plus(day));
+    let late = fixture.request(6);
+    event_of(&fixture.token_by(late, "reader").await);
+    let ahead = fixture.core.state().at;
     // All verdicts are forgotten, and the horizon is ahead of whatever is asked under a right clock.
     event_of(
-        &world
+        &fixture
             .core
             .submit(
                 Command::Request(RequestCommand::MoveHorizon { to: ahead.plus(day) }),
@@ -372,77 +372,83 @@ async fn a_log_from_a_later_time_goes_on_and_is_set_back_once_the_clock_is_stead
             .await,
     );
 
-    let world = world.reopen().await;
-    assert!(world.core.now() >= ahead && world.core.clocks().log_ahead().is_some(), "it goes on from there");
+    let fixture = fixture.reopen().await;
+    assert!(
+        fixture.core.now() >= ahead && fixture.core.clocks().log_ahead().is_some(),
+        "it goes on from there"
+    );
     let (mut passed, second) = (0, holdfast_types::DurationMs::from_secs(1));
-    while world.core.state().at >= ahead {
-        let refused = world.token(7, "reader").await;
+    while fixture.core.state().at >= ahead {
+        let refused = fixture.token(7, "reader").await;
         assert!(matches!(&refused, Answer::Refused { code, .. } if code == "request_expired"), "{refused:?}");
         tokio::time::sleep(second.into()).await;
-        world.clock.advance(second);
+        fixture.clock.advance(second);
         passed += 1000;
         assert!(passed <= 20_000, "it is set back");
     }
-    assert!(passed >= holdfast_server::CLOCK_STEADY.as_ms(), "a clock that was just set may be set again");
-    assert!(world.core.now() < START.plus(day) && world.core.clocks().log_ahead().is_none());
+    assert!(
+        passed >= holdfast_server::CLOCK_STABLE_PERIOD.as_ms(),
+        "a clock that was just set may be set again"
+    );
+    assert!(fixture.core.now() < START.plus(day) && fixture.core.clocks().log_ahead().is_none());
 
-    let head = world.core.head().event;
+    let head = fixture.core.head().event;
     for (request, expected) in [(old, "request_expired"), (late, "request_voided")] {
-        let again = world.token_by(request, "reader").await;
+        let again = fixture.token_by(request, "reader").await;
         assert!(matches!(&again, Answer::Refused { code, .. } if code == expected), "never twice: {again:?}");
     }
-    assert_eq!(world.core.head().event, head);
-    world.clock.advance(second);
-    event_of(&world.token(8, "reader").await);
-    assert!(world.core.state().at < START.plus(day), "and it stays set back");
+    assert_eq!(fixture.core.head().event, head);
+    fixture.clock.advance(second);
+    event_of(&fixture.token(8, "reader").await);
+    assert!(fixture.core.state().at < START.plus(day), "and it stays set back");
 }
 
 #[tokio::test]
 async fn a_voided_request_never_runs() {
-    let world = World::begun().await;
-    let victim = world.request(77);
+    let fixture = WriterFixture::begun().await;
+    let victim = fixture.request(77);
     let void = Command::Request(RequestCommand::Void { request: victim });
-    let done = world.core.submit(void.clone(), Actor::System, Some((world.request(1), [1; 32]))).await;
+    let done = fixture.core.submit(void.clone(), Actor::System, Some((fixture.request(1), [1; 32]))).await;
     assert!(matches!(done, Answer::Executed { .. }), "{done:?}");
-    let late = world.token(77, "reader").await;
+    let late = fixture.token(77, "reader").await;
     assert!(matches!(&late, Answer::Refused { code, .. } if code == "request_voided"), "{late:?}");
-    let again = world.core.submit(void, Actor::System, Some((world.request(2), [2; 32]))).await;
+    let again = fixture.core.submit(void, Actor::System, Some((fixture.request(2), [2; 32]))).await;
     assert!(matches!(again, Answer::Executed { .. }), "voiding twice is the same as once: {again:?}");
 }
 
 #[tokio::test]
 async fn ids_beyond_the_horizon_or_from_the_future_leave_no_trace() {
-    let world = World::begun().await;
-    let head = world.core.head().event;
-    let org = *world.core.state().orgs.keys().next().expect("begun");
+    let fixture = WriterFixture::begun().await;
+    let head = fixture.core.head().event;
+    let org = *fixture.core.state().orgs.keys().next().expect("begun");
     for (ms, code) in [(1_700_000_000_000, "request_expired"), (1_900_000_000_000, "request_ahead")] {
         let token = NewToken { name: "x".parse().expect("a name"), hash: [3; 32], expires: None };
         let command = Command::Token(TokenCommand::Create { org, role: Role::Viewer, token });
         let request = RequestId::from_parts(Timestamp::from_ms(ms), 1);
-        let answer = world.core.submit(command, Actor::System, Some((request, [0; 32]))).await;
+        let answer = fixture.core.submit(command, Actor::System, Some((request, [0; 32]))).await;
         assert!(
             matches!(&answer, Answer::Refused { code: got, event: None, .. } if got == code),
             "{answer:?}"
         );
     }
-    assert_eq!(world.core.head().event, head);
+    assert_eq!(fixture.core.head().event, head);
 }
 
 #[tokio::test]
-async fn many_at_once_are_written_once_each_and_in_one_order() {
-    let world = Arc::new(World::begun().await);
-    let asked: Vec<_> = (0..500u128)
+async fn concurrent_writes_are_appended_once_in_total_order() {
+    let fixture = Arc::new(WriterFixture::begun().await);
+    let tasks: Vec<_> = (0..500u128)
         .map(|n| {
-            let world = world.clone();
+            let fixture = fixture.clone();
             // Each request is sent twice at the same time.
-            tokio::spawn(async move { (world.token(1000 + n / 2, "reader").await, n / 2) })
+            tokio::spawn(async move { (fixture.token(1000 + n / 2, "reader").await, n / 2) })
         })
         .collect();
     let mut by_request = std::collections::BTreeMap::<u128, Vec<EventId>>::new();
-    for task in asked {
+    for task in tasks {
         let (answer, request) = task.await.expect("no panic");
         by_request.entry(request).or_default().push(event_of(&answer));
     }
     assert!(by_request.values().all(|events| events[0] == events[1]), "a copy got another answer");
-    assert_eq!(world.core.state().tokens.len(), 251);
+    assert_eq!(fixture.core.state().tokens.len(), 251);
 }

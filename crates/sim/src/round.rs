@@ -1,7 +1,7 @@
 //! One round: a process that restarts repeatedly on one faulty disk.
 
 use crate::{
-    cluster::tally::tally,
+    cluster::coverage_counters::tally,
     history::{Answered, History, Violation},
     invariants::{acked_is_durable, append_only, gapless_order, request_runs_once},
     workload,

@@ -53,7 +53,7 @@ fn every_invariant_of_a_cluster_holds_2() {
 }
 
 #[test]
-fn a_round_of_a_cluster_is_the_same_each_time() {
+fn cluster_round_is_deterministic() {
     for seed in 0..8 {
         let (one, other) = (cluster_round(seed, None, &None), cluster_round(seed, None, &None));
         assert_eq!(one, other, "seed {seed}");
@@ -77,47 +77,47 @@ fn noticed_from(first: u64, mistake: Mistake, by: Option<&str>) {
 }
 
 #[test]
-fn an_answer_before_the_sync_is_noticed() {
+fn detects_ack_before_sync() {
     noticed(Mistake::AckBeforeSync, None);
 }
 
 #[test]
-fn a_vote_that_is_not_stored_is_noticed() {
+fn detects_unpersisted_vote() {
     noticed(Mistake::VoteNotStored, None);
 }
 
 #[test]
-fn an_epoch_that_is_not_checked_is_noticed() {
+fn detects_unchecked_epoch() {
     noticed(Mistake::EpochNotChecked, Some("one_authority"));
 }
 
 #[test]
-fn a_tail_that_is_kept_is_noticed() {
+fn detects_untruncated_tail() {
     noticed(Mistake::TailKept, None);
 }
 
 #[test]
-fn a_lease_that_is_trusted_is_noticed() {
+fn detects_wrongly_trusted_lease() {
     noticed(Mistake::LeaseTrusted, Some("linearizable"));
 }
 
 #[test]
-fn a_leader_that_resumes_is_noticed() {
+fn detects_resumed_leader() {
     noticed(Mistake::LeaderResumes, Some("one_authority"));
 }
 
 #[test]
-fn a_time_that_is_taken_from_one_member_is_noticed() {
+fn detects_time_taken_from_one_member() {
     noticed(Mistake::TimeOfOne, Some("time_is_of_a_majority"));
 }
 
 #[test]
-fn a_leader_that_lives_without_its_disk_is_noticed() {
+fn detects_leader_running_without_disk() {
     noticed(Mistake::LiveWithoutDisk, Some("liveness"));
 }
 
 #[test]
-fn an_answer_that_is_dated_when_it_is_read_is_noticed() {
+fn detects_response_timestamped_at_read() {
     noticed_from(30, Mistake::AgedWhenRead, Some("ages_are_true"));
 }
 
@@ -129,13 +129,13 @@ fn holds(seed: u64) {
 /// Found by the simulator: commands that came while the lead was lost for a moment kept the writer from
 /// ever taking another.
 #[test]
-fn a_leader_that_was_cut_off_for_a_moment_writes_again() {
+fn leader_writes_again_after_brief_partition() {
     holds(594);
     holds(713);
 }
 
 /// Found by the simulator: a node repeated the reason of a handover in a later automatic epoch.
 #[test]
-fn a_word_of_an_operator_is_for_one_epoch() {
+fn operator_confirmation_is_valid_for_one_epoch() {
     holds(355);
 }

@@ -24,7 +24,7 @@ fn every_invariant_of_hosts_holds() {
 }
 
 #[test]
-fn a_round_of_hosts_is_the_same_each_time() {
+fn hosts_round_is_deterministic() {
     assert_eq!(hosts_round(1, None), hosts_round(1, None));
     assert_ne!(hosts_round(1, None).story, hosts_round(2, None).story);
 }
@@ -36,36 +36,36 @@ fn noticed(mistake: Mistake, by: &str) {
 }
 
 #[test]
-fn a_reused_address_is_noticed() {
+fn detects_reused_address() {
     noticed(Mistake::AddressesReused, route_is_never_crossed::NAME);
 }
 
 #[test]
-fn memory_that_is_freed_too_early_is_noticed() {
+fn detects_memory_freed_too_early() {
     noticed(Mistake::FreedWhenReleased, memory_is_never_oversubscribed::NAME);
 }
 
 #[test]
-fn a_new_leader_that_takes_ignorance_for_silence_is_noticed() {
+fn detects_new_leader_treating_unknown_nodes_as_down() {
     noticed(Mistake::SilenceInherited, partial_view_removes_nothing::NAME);
 }
 
 #[test]
-fn a_unique_instance_that_is_replaced_without_confirmation_is_noticed() {
+fn detects_unconfirmed_unique_instance_replacement() {
     noticed(Mistake::OfflineIsLost, unique_runs_once::NAME);
 }
 
 #[test]
-fn a_returning_host_that_keeps_its_old_plan_is_noticed() {
+fn detects_returning_host_keeping_stale_plan() {
     noticed(Mistake::ReturnIgnored, converges::NAME);
 }
 
 #[test]
-fn a_volume_that_is_restored_without_confirmation_is_noticed() {
+fn detects_unconfirmed_volume_restore() {
     noticed(Mistake::RestoredWhenOffline, one_writer::NAME);
 }
 
 #[test]
-fn a_volume_that_is_created_empty_again_is_noticed() {
+fn detects_volume_recreated_empty() {
     noticed(Mistake::RecreatedWhenOffline, one_writer::NAME);
 }

@@ -2,5 +2,5 @@
 
 mod cluster;
 mod hosts;
-mod power;
+mod power_loss;
 mod rounds;

@@ -44,7 +44,7 @@ fn append_only_gapless_order_and_acked_is_durable_hold_4() {
 }
 
 #[test]
-fn a_round_is_the_same_each_time() {
+fn round_is_deterministic() {
     for seed in 0..20 {
         assert_eq!(round(seed, None), round(seed, None));
     }
@@ -56,19 +56,19 @@ fn noticed(mistake: Mistake) -> usize {
 }
 
 #[test]
-fn answering_before_the_sync_is_noticed() {
+fn detects_ack_before_sync() {
     let noticed = noticed(Mistake::AnswerBeforeSync);
     assert!(noticed > 100, "{noticed} of 500");
 }
 
 #[test]
-fn an_ignored_checksum_is_noticed() {
+fn detects_ignored_checksum() {
     let noticed = noticed(Mistake::ChecksumIgnored);
     assert!(noticed > 10, "{noticed} of 500");
 }
 
 #[test]
-fn a_tail_that_is_not_cut_is_noticed() {
+fn detects_untruncated_tail() {
     let noticed = noticed(Mistake::TailNotCut);
     assert!(noticed > 3, "{noticed} of 500");
 }
@@ -76,6 +76,6 @@ fn a_tail_that_is_not_cut_is_noticed() {
 /// Found by the 20,000: a failed sync of the archive's directory, a kill, and a start that removed
 /// the plain segment before the archived one had its name for good.
 #[test]
-fn a_sealed_segment_is_removed_only_when_its_archive_is_durable() {
+fn sealed_segment_is_removed_only_after_durable_archive() {
     assert_eq!(round(18457, None).map(|_| ()), Ok(()));
 }

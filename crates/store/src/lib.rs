@@ -19,9 +19,9 @@ use std::{
 };
 
 /// One call to a store of backups over the network.
-const BACKUP_CALL: DurationMs = DurationMs::from_secs(120);
+const BACKUP_REQUEST_TIMEOUT: DurationMs = DurationMs::from_secs(120);
 /// How long calls to a backup store are retried.
-const BACKUP_RETRY: DurationMs = DurationMs::from_secs(60);
+const BACKUP_REQUEST_RETRY_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 /// The maximum number of such retries.
 const BACKUP_RETRIES: usize = 5;
 
@@ -118,7 +118,7 @@ impl Location {
         let retry = RetryConfig {
             backoff: BackoffConfig::default(),
             max_retries: BACKUP_RETRIES,
-            retry_timeout: BACKUP_RETRY.into(),
+            retry_timeout: BACKUP_REQUEST_RETRY_TIMEOUT.into(),
         };
         let (bucket, prefix) =
             match url.strip_prefix("s3://").map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
@@ -127,7 +127,7 @@ impl Location {
             };
         let allow_http = settings.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
         let options = ClientOptions::new()
-            .with_timeout(BACKUP_CALL.into())
+            .with_timeout(BACKUP_REQUEST_TIMEOUT.into())
             .with_connect_timeout(limits::CLIENT_CONNECT.into())
             .with_allow_http(allow_http.as_deref() == Some("true"));
         let objects = settings

@@ -150,12 +150,12 @@ impl Pebble {
     /// It does not answer with 200.
     pub fn manage_dns(&self, action: &str, body: &Value) -> Outcome {
         let (body, mut answer) = (body.to_string(), String::new());
-        let asked = TcpStream::connect(local(self.dns_management)).and_then(|mut stream| {
+        let result = TcpStream::connect(local(self.dns_management)).and_then(|mut stream| {
             stream.set_read_timeout(Some(WITHIN))?;
             write!(stream, "POST /{action} HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}", body.len())?;
             stream.read_to_string(&mut answer)
         });
-        asked.map_err(|error| Failure::new(action, error))?;
+        result.map_err(|error| Failure::new(action, error))?;
         if answer.split(' ').nth(1) == Some("200") { Ok(()) } else { Err(Failure::new(action, answer)) }
     }
 }

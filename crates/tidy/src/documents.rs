@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rust_is_found_in_its_blocks() {
+    fn extracts_rust_code_blocks() {
         let text = "a\n```rust\nlet a = 1;\nlet b = 2;\n```\n```sh\nls\n```\n```rust\nuse c;\n```\n";
         assert_eq!(shown_rust(text), ["let a = 1;\nlet b = 2;", "use c;"]);
     }

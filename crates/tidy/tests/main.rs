@@ -1,5 +1,5 @@
 //! The integration tests of this crate, as one executable: each further one costs a link.
 
-mod edges;
+mod crate_dependencies;
 mod shared_build;
 mod tidy;

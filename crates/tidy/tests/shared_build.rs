@@ -26,7 +26,7 @@ fn libraries(edges: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn cargo_build_and_cargo_test_share_what_they_build() {
+fn cargo_build_and_cargo_test_share_artifacts() {
     let (programs, tests) = (libraries("normal,build"), libraries("normal,build,dev"));
     assert!(programs.len() > 100, "{programs:?}");
     let twice: Vec<String> = programs

@@ -66,7 +66,7 @@ fn the_http_layer_imports_no_handlers() {
 }
 
 #[test]
-fn names_say_something() {
+fn module_names_are_not_generic() {
     let mut offenders = Vec::new();
     for source in rust() {
         let parts = source.path.split('/').map(|part| part.trim_end_matches(".rs"));
@@ -105,7 +105,7 @@ fn every_integration_test_is_in_the_one_executable() {
 }
 
 #[test]
-fn nothing_is_left_over() {
+fn sources_have_no_leftover_markers() {
     let mut offenders = Vec::new();
     for source in sources(&[".rs", ".md", ".toml", ".sh"]).expect("readable sources") {
         for (number, line) in source.text.lines().enumerate() {
@@ -118,7 +118,7 @@ fn nothing_is_left_over() {
 }
 
 #[test]
-fn documents_name_what_exists() {
+fn documents_reference_only_existing_items() {
     let code = rust();
     let has_test = |name: &str, text: &str| text.contains(&format!("fn {name}("));
     let mut offenders = Vec::new();
@@ -140,7 +140,7 @@ fn documents_name_what_exists() {
 }
 
 #[test]
-fn documents_show_rust_that_is_built() {
+fn rust_in_documents_is_compiled() {
     let code = rust();
     let mut offenders = Vec::new();
     for source in sources(&[".md"]).expect("readable documents") {

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_one_entry() {
+    fn newline_in_text_cannot_inject_entry() {
         let (one, other) = (InstanceId::from_u128(1), InstanceId::from_u128(2));
         let mut batch = Vec::new();
         push(&mut batch, one, &format!("GET /\n{other} second line"));

@@ -94,7 +94,7 @@ pub struct Try {
 pub struct Failure {
     /// Where to look.
     pub cause: Cause,
-    /// For people, with the CA's error word for word. One line of at most `ACME_ERROR` bytes.
+    /// For people, with the CA's error word for word. One line of at most `ACME_ERROR_BYTES` bytes.
     pub message: String,
 }
 

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use std::{fmt, ops::Range, str::FromStr};
 
 /// The longest path of a namespace.
-const CONFIG_PATH: usize = 255;
+const CONFIG_PATH_BYTES: usize = 255;
 /// Names in the path of a namespace.
 const CONFIG_DEPTH: usize = 8;
 /// The longest id of a client.
-const CONFIG_CLIENT: usize = 128;
+const CONFIG_CLIENT_ID_BYTES: usize = 128;
 
 fn path(text: &str) -> Result<(), Wrong> {
-    if text.is_empty() || text.len() > CONFIG_PATH {
+    if text.is_empty() || text.len() > CONFIG_PATH_BYTES {
         return Err("wants 1 to 255 characters".into());
     }
     if text.split('/').count() > CONFIG_DEPTH {
@@ -33,7 +33,7 @@ fn path(text: &str) -> Result<(), Wrong> {
 }
 
 fn key(text: &str) -> Result<(), Wrong> {
-    if text.is_empty() || text.len() > limits::CONFIG_KEY {
+    if text.is_empty() || text.len() > limits::CONFIG_KEY_BYTES {
         return Err("wants 1 to 256 characters".into());
     }
     for (part, place) in text.split('/').zip(1..) {
@@ -65,7 +65,7 @@ checked_text!(
 );
 
 fn client(text: &str) -> Result<(), Wrong> {
-    if text.is_empty() || text.len() > CONFIG_CLIENT {
+    if text.is_empty() || text.len() > CONFIG_CLIENT_ID_BYTES {
         return Err("wants 1 to 128 characters".into());
     }
     if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/@".contains(&byte)) {
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_64_bits_do_not_hold_are_found_outside_of_strings() {
+    fn finds_numbers_exceeding_64_bits_outside_strings() {
         let found = |json: &str| -> Vec<String> {
             long_numbers(json.as_bytes()).into_iter().map(|place| json[place].to_owned()).collect()
         };
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_no_empty_part_and_none_of_dots() {
+    fn key_rejects_empty_and_dot_only_segments() {
         for good in ["a", "db.pool/size", "A_b-c.d", "..a", &"k".repeat(256)] {
             assert!(good.parse::<ConfigKey>().is_ok(), "{good:?}");
         }

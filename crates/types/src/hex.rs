@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_read_as_it_was_written_and_in_no_other_form() {
+    fn hex_round_trips_and_rejects_noncanonical_input() {
         assert_eq!(encode([0, 10, 255]), "000aff");
         assert_eq!(decode("000aff"), Some([0, 10, 255]));
         for other in ["000aFF", "000af", "000aff0", "000afg", "", "ééé"] {

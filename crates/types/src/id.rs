@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_prints_and_parses_to_itself() {
+    fn id_round_trips_through_text() {
         let id = AppId::from_parts(Timestamp::from_ms(1_763_673_600_123), 0xDEAD_BEEF);
         assert_eq!(id.to_string().parse::<AppId>(), Ok(id));
         assert_eq!(id.time().as_ms(), 1_763_673_600_123);

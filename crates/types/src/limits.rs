@@ -4,9 +4,9 @@
 use crate::{ByteSize, DurationMs, PortRange};
 
 /// The interval of health checks between members.
-pub const HEALTH_CHECK: DurationMs = DurationMs::from_ms(250);
+pub const MEMBER_HEALTH_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(250);
 /// A disk that takes longer than this to make a write durable counts as hanging.
-pub const DISK_ANSWERS: DurationMs = DurationMs::from_secs(1);
+pub const DISK_STALL_THRESHOLD: DurationMs = DurationMs::from_secs(1);
 /// The largest body of an HTTP request.
 pub const REQUEST_BODY: ByteSize = ByteSize::from_mib(2);
 /// The newest format of events that this release reads. Events of a format are written once every member reads it.
@@ -22,28 +22,28 @@ pub const PAGE_ROWS: usize = 500;
 /// The interval of keep-alive comments on an idle stream.
 pub const STREAM_PING: DurationMs = DurationMs::from_secs(10);
 /// The read timeout of a stream.
-pub const STREAM_SILENCE: DurationMs = DurationMs::from_secs(30);
+pub const STREAM_READ_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// How long a client waits for a connection to a server.
 pub const CLIENT_CONNECT: DurationMs = DurationMs::from_secs(5);
 /// The default response timeout of a client.
-pub const CLIENT_ANSWER: DurationMs = DurationMs::from_secs(30);
+pub const CLIENT_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// The largest answer a client takes into memory.
-pub const CLIENT_BODY: usize = 32 << 20;
+pub const CLIENT_RESPONSE_BYTES: usize = 32 << 20;
 /// The polling interval while waiting for a condition.
 pub const WAIT_POLL: DurationMs = DurationMs::from_ms(250);
 /// A member's clock is wrong if it differs from the majority's by more than this, and the log's time if it is further
 /// ahead than this. Synchronised clocks differ by milliseconds.
-pub const CLOCK_OFF: DurationMs = DurationMs::from_secs(5);
+pub const CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(5);
 /// How long a long poll is held open.
 pub const POLL_WAIT: DurationMs = DurationMs::from_secs(25);
 /// Request ids older than this are refused, so that forgetting a verdict can never run a request twice.
-pub const REQUEST_HORIZON: DurationMs = DurationMs::from_secs(24 * 3600);
+pub const REQUEST_ID_TTL: DurationMs = DurationMs::from_secs(24 * 3600);
 /// Request ids from further ahead than this are refused: they would outlive the horizon.
-pub const REQUEST_AHEAD: DurationMs = DurationMs::from_secs(300);
-/// The minimum retention of a verdict: as long as a client waits for it ([`CLIENT_ANSWER`]).
-pub const VERDICT_KEPT: DurationMs = CLIENT_ANSWER;
+pub const REQUEST_ID_SKEW_MAX: DurationMs = DurationMs::from_secs(300);
+/// The minimum retention of a verdict: as long as a client waits for it ([`CLIENT_RESPONSE_TIMEOUT`]).
+pub const VERDICT_RETENTION_MIN: DurationMs = CLIENT_RESPONSE_TIMEOUT;
 /// The largest request to a metrics listener.
-pub const METRICS_REQUEST: usize = 4 << 10;
+pub const METRICS_REQUEST_BYTES: usize = 4 << 10;
 /// Routes in a manifest.
 pub const ROUTES: usize = 64;
 /// Arguments of a command, and variables of an environment.
@@ -57,7 +57,7 @@ pub const MEMORY_MAX: ByteSize = ByteSize::from_mib(1 << 20);
 /// The largest manifest as text.
 pub const MANIFEST_BYTES: usize = 256 << 10;
 /// The password or token of a registry; some are whole key files.
-pub const REGISTRY_SECRET: usize = 16 << 10;
+pub const REGISTRY_SECRET_BYTES: usize = 16 << 10;
 /// Registry tokens and rate limits that a process caches.
 pub const REGISTRY_TOKENS: usize = 512;
 /// A ClientHello: more than this before the server name is known closes the connection.
@@ -81,11 +81,11 @@ pub const REPORT_BATCH: usize = 256;
 /// them pass like all others. It has none of the bits that kube-proxy, Cilium and Tailscale use.
 pub const EDGE_MARK: u32 = 0x4800_0000;
 /// Below this much free space an agent evicts caches and takes no new instances.
-pub const DISK_SHORT: ByteSize = ByteSize::from_mib(512);
+pub const DISK_LOW_FREE_BYTES: ByteSize = ByteSize::from_mib(512);
 /// Above this much free space an agent takes new instances again.
-pub const DISK_ENOUGH: ByteSize = ByteSize::from_mib(768);
+pub const DISK_RESUME_FREE_BYTES: ByteSize = ByteSize::from_mib(768);
 /// Log chunks buffered between an agent and a reader.
-pub const ASK_PIECES: usize = 16;
+pub const AGENT_BUFFERED_CHUNKS_MAX: usize = 16;
 /// How long a stopping server lets responses finish.
 pub const SERVER_DRAIN: DurationMs = DurationMs::from_secs(5);
 /// The first wait before a member is tried again; doubles each time. Short, because elections depend on it.
@@ -101,37 +101,37 @@ pub const BACKUP_OBJECTS: usize = 4 << 20;
 /// Objects younger than this are not pruned: a backup that runs has not named them yet.
 pub const BACKUP_GRACE: DurationMs = DurationMs::from_secs(24 * 3600);
 /// Characters in one text field of a backup event: a destination, a name, a reason.
-pub const BACKUP_TEXT: usize = 400;
+pub const BACKUP_TEXT_CHARS: usize = 400;
 /// The default interval of automatic backups.
-pub const BACKUP_EVERY: DurationMs = DurationMs::from_secs(24 * 3600);
+pub const BACKUP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 3600);
 /// The longest identity of a log, in bytes.
 pub const IDENTITY_BYTES: usize = 200;
 /// The longest password in bytes.
-pub const PASSWORD_LONGEST: usize = 1024;
+pub const PASSWORD_MAX_BYTES: usize = 1024;
 /// A session expires after this long without a request.
 pub const SESSION_IDLE: DurationMs = DurationMs::from_secs(30 * 60);
 /// A session expires at this age.
-pub const SESSION_LIFE: DurationMs = DurationMs::from_secs(12 * 3600);
+pub const SESSION_TTL: DurationMs = DurationMs::from_secs(12 * 3600);
 /// How long a session may create tokens, users and roles after its user has logged in again.
-pub const REAUTHENTICATION_LIFE: DurationMs = DurationMs::from_secs(5 * 60);
+pub const REAUTHENTICATION_TTL: DurationMs = DurationMs::from_secs(5 * 60);
 /// The longest URL of an OpenID provider, in bytes.
 pub const ISSUER: usize = 512;
 /// The longest subject of a provider, in bytes: what OpenID Connect Core 1.0, section 2, lets it be.
 pub const SUBJECT: usize = 255;
 /// How long a client of configuration waits for a server's first answer before it asks another.
-pub const CONFIG_ANSWER: DurationMs = DurationMs::from_secs(10);
+pub const CONFIG_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// How long a program that has a copy waits for a live answer before it starts with the copy.
-pub const CONFIG_START: DurationMs = DurationMs::from_secs(3);
+pub const CONFIG_STARTUP_TIMEOUT: DurationMs = DurationMs::from_secs(3);
 /// The longest such wait.
 pub const CONFIG_RETRY_MAX: DurationMs = DurationMs::from_secs(15);
 /// The maximum size of a client's cache, on disk and in transit.
-pub const CONFIG_CACHE: u64 = 256 << 20;
+pub const CONFIG_CACHE_BYTES: u64 = 256 << 20;
 /// Namespaces that a value can be inherited through, itself included.
-pub const CONFIG_CHAIN: usize = 16;
+pub const CONFIG_INHERITANCE_DEPTH_MAX: usize = 16;
 /// The longest key of a value.
-pub const CONFIG_KEY: usize = 256;
+pub const CONFIG_KEY_BYTES: usize = 256;
 /// The largest value.
-pub const CONFIG_VALUE: usize = 1 << 20;
+pub const CONFIG_VALUE_BYTES: usize = 1 << 20;
 /// The longest description of a value, a namespace or a release, in bytes.
 pub const CONFIG_DESCRIPTION: usize = 1024;
 /// Tags of one value.
@@ -141,23 +141,23 @@ pub const CONFIG_ENTRIES: u32 = 10_000;
 /// Bytes of the values of one namespace, unless it is given less.
 pub const CONFIG_BYTES: ByteSize = ByteSize::from_mib(64);
 /// Keys that one namespace has ever had: a version of a key is never used twice, so they are remembered.
-pub const CONFIG_KEYS: usize = 40_000;
+pub const CONFIG_LIFETIME_KEYS_MAX: usize = 40_000;
 /// Keys that one write or one change sets or deletes; as many others are compared with it.
-pub const CONFIG_EDITS: usize = 256;
+pub const CONFIG_KEYS_PER_WRITE_MAX: usize = 256;
 /// Bytes of the values of one write or one change.
 pub const CONFIG_CHANGE_BYTES: usize = 2 << 20;
 /// The longest comment, reason or title of a change, in bytes.
-pub const CONFIG_COMMENT: usize = 4 << 10;
+pub const CONFIG_COMMENT_BYTES: usize = 4 << 10;
 /// Deliveries recorded in one batch.
 pub const WEBHOOK_BATCH: usize = 100;
 /// The first retry delay of an event; each further one is roughly twice as long.
-pub const WEBHOOK_AGAIN: DurationMs = DurationMs::from_secs(1);
+pub const WEBHOOK_BACKOFF_MIN: DurationMs = DurationMs::from_secs(1);
 /// The maximum length of a delivery error, in characters.
-pub const WEBHOOK_WHY: usize = 300;
+pub const WEBHOOK_ERROR_CHARS: usize = 300;
 /// The heartbeat interval of a client whose status is unchanged.
-pub const CONFIG_CLIENT_SAYS: DurationMs = DurationMs::from_secs(30);
+pub const CONFIG_HEARTBEAT_INTERVAL: DurationMs = DurationMs::from_secs(30);
 /// The maximum size of a client's problem text, in bytes.
-pub const CONFIG_CLIENT_WORDS: usize = 256;
+pub const CONFIG_CLIENT_ERROR_BYTES: usize = 256;
 /// Secrets of one environment.
 pub const SECRETS: usize = 256;
 /// One secret value.
@@ -167,9 +167,9 @@ pub const SECRETS_BYTES: usize = 1 << 20;
 /// The bytes that an edge holds for one agent, besides the batch that it is sending. Further lines are dropped.
 pub const ACCESS_LOG_BATCH: usize = 2 << 20;
 /// How long an edge collects lines before it sends them, and waits before it tries again.
-pub const ACCESS_LOG_PAUSE: DurationMs = DurationMs::from_ms(50);
+pub const ACCESS_LOG_SEND_INTERVAL: DurationMs = DurationMs::from_ms(50);
 /// Bytes of a private key in PEM.
-pub const KEY_PEM: usize = 16 * 1024;
+pub const KEY_PEM_BYTES: usize = 16 * 1024;
 /// The reason given for a guarded action, in characters.
 pub const REASON_CHARS: usize = 500;
 /// Acknowledgements in one confirmation.
@@ -185,7 +185,7 @@ pub const OPEN_FILES_MAX: u64 = 1_048_576;
 /// Networks that a joining host reports, to be checked against the ranges of the cluster.
 pub const HOST_NETWORKS: usize = 512;
 /// How long new instances must stay healthy before a deploy relies on them, unless the manifest says otherwise.
-pub const DEPLOY_STABLE: DurationMs = DurationMs::from_secs(10);
+pub const DEPLOY_MIN_HEALTHY_TIME: DurationMs = DurationMs::from_secs(10);
 /// How long a deploy may take before it fails, unless the manifest says otherwise.
 pub const DEPLOY_DEADLINE: DurationMs = DurationMs::from_secs(300);
 /// How long a stopping instance has between SIGTERM and SIGKILL.
@@ -207,29 +207,29 @@ pub const LEASE_RENEW: DurationMs = DurationMs::from_secs(2);
 /// The longest interval: half of [`LEASE_SUSPECT`].
 pub const LEASE_RENEW_MAX: DurationMs = DurationMs::from_secs(5);
 /// In a large cluster renewals arrive in batches this far apart, which costs the server less than one by one.
-pub const LEASE_SLOT: DurationMs = DurationMs::from_ms(250);
+pub const LEASE_BATCH_INTERVAL: DurationMs = DurationMs::from_ms(250);
 /// A node not heard of for this long is suspected.
 pub const LEASE_SUSPECT: DurationMs = DurationMs::from_secs(10);
 /// A role that is silent for this long is reported as down. See [`super::NODE_LEASE`] for when a node is offline.
 pub const LEASE_OFFLINE: DurationMs = DurationMs::from_secs(30);
 /// The manifest and the configuration of an image, each.
-pub const IMAGE_DOCUMENT: ByteSize = ByteSize::from_mib(4);
+pub const IMAGE_METADATA_BYTES: ByteSize = ByteSize::from_mib(4);
 /// An image unpacked.
 pub const IMAGE_UNPACKED: ByteSize = ByteSize::from_mib(16 << 10);
 /// Images that a host reports to the control plane.
-pub const IMAGES_SHOWN: usize = 200;
+pub const IMAGES_REPORTED_MAX: usize = 200;
 /// The longest such wait.
 pub const LINK_RETRY_MAX: DurationMs = DurationMs::from_secs(5);
 /// How long finding an image's digest may take before a deploy is decided.
 pub const IMAGE_RESOLVE: DurationMs = DurationMs::from_secs(12);
 /// Certificates that an edge fetches with one request.
-pub const CERTIFICATES_FETCHED: usize = 64;
+pub const CERTIFICATE_FETCH_BATCH_MAX: usize = 64;
 /// The default UDP port of WireGuard.
 pub const OVERLAY_PORT: u16 = 51820;
 /// The largest MTU in the tunnel: 1500 bytes less the headers of IPv6, UDP and WireGuard.
 pub const OVERLAY_MTU_MAX: u16 = 1420;
 /// The interval at which a node checks its address, interface and routes, and reports its links.
-pub const OVERLAY_CHECK: DurationMs = DurationMs::from_secs(5);
+pub const OVERLAY_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(5);
 /// Links of one node that are reported, the worst first.
 pub const OVERLAY_LINKS: usize = 32;
 /// Labels of one node, and labels in one placement rule.

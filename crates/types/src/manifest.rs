@@ -5,18 +5,18 @@
 
 mod check;
 mod check_volumes;
-pub mod first;
 mod placement;
 mod route;
+pub mod stored_v1;
+mod string_values;
 mod volume;
-mod words;
 
 pub use check::Unsound;
 pub use placement::Placement;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
+pub(crate) use string_values::as_text;
+pub use string_values::{EnvLabel, StatusCodes};
 pub use volume::{BackupPolicy, SnapshotPolicy, Volume};
-pub(crate) use words::as_text;
-pub use words::{EnvLabel, StatusCodes};
 
 use crate::{ByteSize, DurationMs, MilliCpu, Name, NamespacePath, SecretKey, StopSignal, limits};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -383,7 +383,7 @@ pub enum Strategy {
 impl DeployPolicy {
     /// How long new instances must stay healthy: as declared, or the default, for which a short deadline leaves room.
     pub fn settling(&self) -> DurationMs {
-        if self.stable == limits::DEPLOY_STABLE {
+        if self.stable == limits::DEPLOY_MIN_HEALTHY_TIME {
             self.stable.min(DurationMs::from_ms(self.deadline.as_ms() / 4))
         } else {
             self.stable
@@ -403,11 +403,11 @@ impl Default for DeployPolicy {
 }
 
 fn default_stable() -> DurationMs {
-    limits::DEPLOY_STABLE
+    limits::DEPLOY_MIN_HEALTHY_TIME
 }
 
 fn is_default_stable(value: &DurationMs) -> bool {
-    *value == limits::DEPLOY_STABLE
+    *value == limits::DEPLOY_MIN_HEALTHY_TIME
 }
 
 /// Who may connect to the instances of an environment, besides those of the environment itself.

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_exactly_what_wg_accepts() {
+    fn key_format_matches_wireguard() {
         let parse = |end: &str| PublicKey::try_from(format!("{}{end}", "a+/9".repeat(10)));
         assert!(parse("zzQ=").is_ok());
         for end in ["zzR=", "zzQ", "zzzQ=", "z\nQ=", "z Q=", "zzQQ"] {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_never_goes_back_and_follows_another_log_only_after_an_adoption() {
+    fn plan_is_monotonic_and_switches_log_only_after_adoption() {
         let name: Name = "one".parse().expect("a name");
         let plan = |cluster: &str, adopted, generation| OverlayPlan {
             node: NodeId::from_u128(1),

@@ -8,8 +8,8 @@ use crate::manifest::{Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
     MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, StopSignal, Timestamp, VolumeId,
-    history::{Adoption, Held},
     network::Remote,
+    plan_lineage::{Adoption, Held},
     registry::split_registry,
     volume::{Mount, NodeVolumes, VolumePlan},
 };
@@ -559,7 +559,7 @@ pub struct Lease {
 pub struct StoredImages {
     /// All that images take of the disk. Layers that several of them have count once.
     pub disk: ByteSize,
-    /// The images, those that would free most first; at most [`limits::IMAGES_SHOWN`](crate::limits::IMAGES_SHOWN).
+    /// The images, those that would free most first; at most [`limits::IMAGES_REPORTED_MAX`](crate::limits::IMAGES_REPORTED_MAX).
     pub images: Vec<StoredImage>,
 }
 

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_reads_back_and_has_both_its_ends() {
+    fn port_range_round_trips_and_is_inclusive() {
         let range: PortRange = "10000-29999".parse().expect("a range");
         assert_eq!((range, range.to_string().as_str()), (PortRange::default(), "10000-29999"));
         assert_eq!(

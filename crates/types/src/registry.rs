@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registries_have_one_name_for_their_login() {
+    fn registry_names_are_normalized_for_login() {
         for (written, name) in [
             ("https://index.docker.io/v1/", "docker.io"),
             ("registry-1.docker.io", "docker.io"),
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_credential_is_not_shown() {
+    fn credential_is_redacted() {
         let shown = format!("{:?}", Credential { username: "ci".into(), secret: "hunter2".into() });
         assert!(shown.contains("ci") && !shown.contains("hunter2"), "{shown}");
     }

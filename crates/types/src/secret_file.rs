@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_as_it_is_documented() {
+    fn file_format_matches_documentation() {
         let golden = concat!(
             "A_PLAIN='hunter2'\n",
             "B_EMPTY=''\n",
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_reads_every_value_as_it_is() {
+    fn shell_reads_every_value_verbatim() {
         for (name, value) in odd() {
             let script = format!("{}\nprintf %s \"${name}\"", rendered());
             let shell = std::process::Command::new("sh").arg("-c").arg(script).output();

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_are_named_as_images_name_them() {
+    fn signal_names_match_image_convention() {
         for (text, number, shown) in [
             ("SIGTERM", 15, "SIGTERM"),
             ("int", 2, "SIGINT"),

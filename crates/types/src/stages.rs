@@ -9,7 +9,7 @@ const CONFIG_STAGES: usize = 16;
 /// Clients that all stages of a release name.
 const CONFIG_NAMED_CLIENTS: usize = 256;
 /// The maximum bake time of a stage.
-const CONFIG_BAKE: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
+const CONFIG_BAKE_TIME_MAX: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
 
 /// Which clients get a new release, and for how long before the next stage.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -50,7 +50,7 @@ fn stage(text: &str, before: u8) -> Result<RolloutStage, &'static str> {
         }
         None => (text, None),
     };
-    if bake.is_some_and(|bake| bake > CONFIG_BAKE) {
+    if bake.is_some_and(|bake| bake > CONFIG_BAKE_TIME_MAX) {
         return Err("wants stages of at most 30 days");
     }
     let (mut clients, mut percent) = (BTreeSet::new(), None);
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stages_print_and_parse_to_themselves() {
+    fn stages_round_trip_through_text() {
         for text in ["", "canary-1,canary-2;10%:10m;50%:30m", "a,5%:1s;b;5%;100%:1d"] {
             let stages: Stages = text.parse().expect(text);
             assert_eq!(stages.to_string().parse(), Ok(stages.clone()), "{text}");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_plan_is_refused() {
+    fn rejects_invalid_stages() {
         let many = ["1%"; 17].join(";");
         let named: Vec<String> = (0..257).map(|nth| format!("c{nth}")).collect();
         for bad in

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_a_clock_refuses_is_told_with_dates() {
+    fn certificate_validity_error_includes_dates() {
         let seconds = "invalid peer certificate: certificate not valid yet: verification time 1700000000 (UNIX), but \
                        certificate is not valid before 1800000000 (100000000 seconds in future)";
         let dates = "invalid peer certificate: the certificate is not valid before 2027-01-15T08:00:00.000Z, and this \

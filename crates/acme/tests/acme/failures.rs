@@ -1,13 +1,13 @@
 //! A CA that fails, is away, or has limits.
 
-use crate::world::{Stage, span};
+use crate::fake_host::{Stage, span};
 use holdfast_acme::Host;
 use holdfast_testkit::free_ports;
 use holdfast_types::certificate::Cause;
 
 /// `HOLDFAST_NAMES` sets the number of names.
 #[tokio::test]
-async fn all_names_are_served_without_a_gap_by_a_ca_that_fails_half_and_is_away_for_days() {
+async fn certificates_stay_valid_through_ca_errors_and_outage() {
     let count = std::env::var("HOLDFAST_NAMES").map_or(30, |count| count.parse().expect("a number"));
     let mut stage =
         Stage::with(|pebble| (pebble.refused_nonces, pebble.reused_authorizations) = (30, 50)).await;
@@ -18,16 +18,16 @@ async fn all_names_are_served_without_a_gap_by_a_ca_that_fails_half_and_is_away_
         (0..count).map(|index| format!("app{index}.shop{}.example", index / 60)).collect();
     names.iter().for_each(|name| stage.want(name));
     // The CA is away for three days from just before the first renewal. The server restarts every four days.
-    let start = stage.world.now();
+    let start = stage.fake_host.now();
     stage.front.state().away = (start.plus(span("59d")), start.plus(span("62d")));
     for day in (4..=92).step_by(4) {
         stage.pass("4d").await;
         stage.restart();
         for name in names.iter().filter(|_| day >= 8) {
-            assert!(stage.certificate(name).not_after > stage.world.now(), "{name} on day {day}");
+            assert!(stage.certificate(name).not_after > stage.fake_host.now(), "{name} on day {day}");
         }
     }
-    let (front, world) = (stage.front.state(), stage.world.state());
+    let (front, fake_host) = (stage.front.state(), stage.fake_host.state());
     println!(
         "{count} names: {} certificates, {} orders, {} requests, {} failed, {} nonces refused, {} writes",
         front.issued.len(),
@@ -35,19 +35,19 @@ async fn all_names_are_served_without_a_gap_by_a_ca_that_fails_half_and_is_away_
         front.requests,
         front.failed,
         front.refused_nonces,
-        world.writes
+        fake_host.writes
     );
-    assert_eq!((&world.gaps[..], &front.broken[..]), (&[][..], &[][..]));
-    assert_eq!((world.issued, front.failed_validations.len()), (2 * count, 0));
+    assert_eq!((&fake_host.gaps[..], &front.broken[..]), (&[][..], &[][..]));
+    assert_eq!((fake_host.issued, front.failed_validations.len()), (2 * count, 0));
     // An order is given up after a day, even if its certificate has been issued.
     assert!(front.issued.len() <= 2 * count + 1 + count / 100);
     assert!(front.failed > 10 * count && front.refused_nonces > count);
 }
 
 #[tokio::test]
-async fn a_ca_that_is_away_costs_few_requests_and_every_name_says_why_it_waits() {
+async fn ca_outage_backs_off_and_reports_reason_per_name() {
     let mut stage = Stage::new().await;
-    let start = stage.world.now();
+    let start = stage.fake_host.now();
     stage.front.state().away = (start, start.plus(span("1d")));
     let names: Vec<String> = (0..200).map(|index| format!("shop{index}.example")).collect();
     names.iter().for_each(|name| stage.want(name));
@@ -55,13 +55,13 @@ async fn a_ca_that_is_away_costs_few_requests_and_every_name_says_why_it_waits()
     for name in &names {
         stage.failed(name, Cause::Unavailable, &["cannot reach the CA"]);
     }
-    let tries = stage.front.state().requests / holdfast_acme::ACME_SENDS as usize;
+    let tries = stage.front.state().requests / holdfast_acme::ACME_REQUEST_ATTEMPTS_MAX as usize;
     assert!(tries <= holdfast_acme::ACME_JOBS + 10, "{tries} tries");
-    assert!(stage.world.state().writes <= names.len() + tries);
+    assert!(stage.fake_host.state().writes <= names.len() + tries);
 }
 
 #[tokio::test]
-async fn a_name_at_which_the_ca_fails_does_not_hold_up_others() {
+async fn ca_failure_for_one_name_does_not_block_others() {
     let mut stage = Stage::new().await;
     stage.front.state().refusal =
         Some(("a.example", 500, "serverInternal", "Error creating new order", None));
@@ -110,14 +110,14 @@ async fn limits_of_names_and_domains_hold_across_restarts() {
     stage.pass("1h").await;
     stage.restart();
     stage.pass("1h").await;
-    assert_eq!(stage.world.state().issued, 4 + 49);
+    assert_eq!(stage.fake_host.state().issued, 4 + 49);
     stage.pass("2d").await;
-    assert!(stage.world.wanted().iter().all(|wanted| wanted.certificate.is_some()));
+    assert!(stage.fake_host.wanted().iter().all(|wanted| wanted.certificate.is_some()));
     assert_eq!(stage.front.state().broken, [""; 0]);
 }
 
 #[tokio::test]
-async fn a_name_that_cannot_be_validated_stays_within_the_limit_however_often_it_is_requested() {
+async fn failed_validations_stay_within_rate_limit() {
     let [closed] = free_ports().expect("a port");
     let mut stage = Stage::with(|pebble| (pebble.http_port, pebble.tls_port) = (closed, closed)).await;
     stage.want("shop.example");
@@ -137,10 +137,10 @@ async fn a_name_that_cannot_be_validated_stays_within_the_limit_however_often_it
 }
 
 #[tokio::test]
-async fn a_request_during_a_try_that_fails_brings_another_try() {
+async fn request_during_failed_attempt_triggers_retry() {
     let [closed] = free_ports().expect("a port");
     let mut stage = Stage::with(|pebble| (pebble.http_port, pebble.tls_port) = (closed, closed)).await;
-    stage.world.state().requests_meanwhile = true;
+    stage.fake_host.state().requests_meanwhile = true;
     stage.want("shop.example");
     stage.pass("1s").await;
     assert_eq!(stage.front.state().failed_validations.len(), 2);

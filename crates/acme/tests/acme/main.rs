@@ -1,7 +1,7 @@
 //! The issuer against Debian's `pebble`, and the reader against certificates of `rcgen` and `openssl`.
 
-mod front;
-mod world;
+mod fake_host;
+mod fault_proxy;
 
 mod failures;
 mod orders;

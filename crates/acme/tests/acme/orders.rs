@@ -1,6 +1,6 @@
 //! Getting a first certificate.
 
-use crate::world::{Stage, serve_http, span};
+use crate::fake_host::{Stage, serve_http, span};
 use holdfast_acme::{Config, Edges, ExternalAccount, Issuer, LETS_ENCRYPT, Secret};
 use holdfast_testkit::{Pebble, PebbleOptions, free_ports};
 use holdfast_types::certificate::Cause;
@@ -15,7 +15,7 @@ fn script(stage: &Stage, text: &str) -> PathBuf {
 }
 
 #[tokio::test]
-async fn pebble_itself_issues_by_http_and_by_tls_when_port_80_is_not_served() {
+async fn pebble_issues_via_http01_or_tls_alpn_without_port_80() {
     let mut stage = Stage::with(|pebble| pebble.lifetime = span("60s").into()).await;
     stage.config.directory = stage.pebble.directory.clone();
     stage.config.email = Some("ops@shop.example".into());
@@ -24,26 +24,26 @@ async fn pebble_itself_issues_by_http_and_by_tls_when_port_80_is_not_served() {
     let facts = stage.certificate("shop.example");
     assert!(facts.issuer.starts_with("Pebble Intermediate CA") && facts.renewal_id.is_some(), "{facts:?}");
     assert_eq!((facts.names[0].as_str(), facts.lifetime()), ("shop.example", span("59s")));
-    assert!(matches!(stage.world.state().answered, (1.., 0)));
+    assert!(matches!(stage.fake_host.state().answered, (1.., 0)));
 
-    stage.world.state().edges.http_port = None;
+    stage.fake_host.state().edges.http_port = None;
     stage.want("api.shop.example");
     stage.pass("0s").await;
     stage.certificate("api.shop.example");
-    let state = stage.world.state();
+    let state = stage.fake_host.state();
     assert!(state.answered.1 > 0 && state.challenges.is_empty());
     assert_eq!(state.secrets.keys().collect::<Vec<_>>(), [&Secret::Account(stage.pebble.directory.clone())]);
 }
 
 #[tokio::test]
-async fn when_http_fails_the_error_is_the_cas_and_tls_is_next() {
+async fn http01_failure_reports_ca_error_and_falls_back_to_tls() {
     let [closed] = free_ports().expect("a port");
     let mut stage = Stage::with(|pebble| pebble.http_port = closed).await;
     stage.want("shop.example");
     stage.pass("0s").await;
     let words = ["by HTTP-01", "connection refused", "(urn:ietf:params:acme:error:connection)"];
     stage.failed("shop.example", Cause::Validation, &words);
-    assert!(stage.world.state().challenges.is_empty());
+    assert!(stage.fake_host.state().challenges.is_empty());
     stage.pass("70d").await;
     let front = stage.front.state();
     assert_eq!((front.issued.len(), front.failed_validations.len()), (2, 1), "the renewal begins with TLS");
@@ -55,7 +55,7 @@ async fn a_wildcard_is_validated_by_the_dns_command() {
     stage.want("*.shop.example");
     stage.pass("1d").await;
     stage.failed("*.shop.example", Cause::Setup, &["--acme-dns-command"]);
-    assert_eq!((stage.front.state().requests, stage.world.state().writes), (0, 1));
+    assert_eq!((stage.front.state().requests, stage.fake_host.state().writes), (0, 1));
 
     let (calls, real) = (stage.dir.path().join("calls"), stage.pebble.dns_command.display());
     let text = format!(
@@ -86,7 +86,7 @@ async fn an_external_account_is_bound() {
 }
 
 #[tokio::test]
-async fn a_ca_that_is_not_trusted_is_named() {
+async fn reports_untrusted_ca() {
     let mut stage = Stage::new().await;
     stage.config.ca_file = Some(stage.pebble.root_file.clone());
     stage.want("shop.example");
@@ -100,9 +100,9 @@ async fn a_ca_that_is_not_trusted_is_named() {
 }
 
 #[tokio::test]
-async fn a_name_that_leads_elsewhere_is_told_so_before_the_ca_is_asked() {
+async fn misdirected_name_fails_before_contacting_ca() {
     let mut stage = Stage::new().await;
-    let port = stage.world.state().edges.http_port.expect("served");
+    let port = stage.fake_host.state().edges.http_port.expect("served");
     serve_http(("127.0.0.2", port), |_| "inner secret".into()).await;
     stage.pebble.manage_dns("set-default-ipv4", &json!({ "ip": "" })).expect("set");
     let names = [
@@ -119,22 +119,22 @@ async fn a_name_that_leads_elsewhere_is_told_so_before_the_ca_is_asked() {
     for (name, _, words) in names {
         assert!(!stage.failed(name, Cause::Dns, &[words, "an edge (127.0.0.1)"]).contains("secret"));
     }
-    assert_eq!((stage.front.state().requests, stage.world.state().challenges.len()), (0, 0));
+    assert_eq!((stage.front.state().requests, stage.fake_host.state().challenges.len()), (0, 0));
     stage.pebble.set_addresses("other.example", &["127.0.0.1"]).expect("set");
     stage.pass("2m").await;
     stage.certificate("other.example");
 }
 
 #[tokio::test]
-async fn edges_that_do_not_know_their_address_are_found_by_a_challenge() {
+async fn challenge_finds_edges_with_unknown_address() {
     let mut stage = Stage::new().await;
-    stage.world.state().edges.addresses = vec![[0, 0, 0, 0].into()];
-    let both = stage.world.state().edges.clone();
+    stage.fake_host.state().edges.addresses = vec![[0, 0, 0, 0].into()];
+    let both = stage.fake_host.state().edges.clone();
     for (name, edges) in [
         ("a.example", Edges { tls_port: None, ..both.clone() }),
         ("b.example", Edges { http_port: None, ..both }),
     ] {
-        stage.world.state().edges = edges;
+        stage.fake_host.state().edges = edges;
         stage.want(name);
         stage.pass("0s").await;
         stage.certificate(name);
@@ -142,25 +142,25 @@ async fn edges_that_do_not_know_their_address_are_found_by_a_challenge() {
 }
 
 #[tokio::test]
-async fn an_issuer_that_is_killed_at_any_write_is_resumed_with_one_certificate() {
+async fn issuer_resumes_after_crash_with_one_certificate() {
     let mut stage = Stage::new().await;
     stage.config.dns_command = Some(stage.pebble.dns_command.clone());
     for prefix in ["", "*."] {
         for step in 0.. {
             let name = format!("{prefix}shop{step}.example");
             stage.want(&name);
-            stage.world.state().kill_in = Some(step);
+            stage.fake_host.state().kill_in = Some(step);
             let lives = stage.pass("0s").await;
-            stage.world.state().kill_in = None;
+            stage.fake_host.state().kill_in = None;
             let was_stored =
-                stage.world.state().secrets.keys().any(|which| matches!(which, Secret::Order(_)));
+                stage.fake_host.state().secrets.keys().any(|which| matches!(which, Secret::Order(_)));
             stage.pass("0s").await;
             stage.certificate(&name);
             let front = stage.front.state();
             let orders = front.orders.iter().filter(|(ordered, _)| *ordered == name).count();
             assert!(orders == 1 || (orders == 2 && !was_stored), "{orders} orders for {name}");
             assert_eq!(front.issued.iter().filter(|issued| **issued == name).count(), 1, "{name}");
-            assert!(stage.world.state().challenges.is_empty(), "{name}");
+            assert!(stage.fake_host.state().challenges.is_empty(), "{name}");
             if lives {
                 assert!(step > 10, "only {step} steps");
                 break;
@@ -174,25 +174,25 @@ async fn a_valid_authorization_is_reused() {
     let mut stage = Stage::with(|pebble| pebble.reused_authorizations = 100).await;
     stage.want("shop.example");
     stage.pass("0s").await;
-    stage.world.state().answered = (0, 0);
+    stage.fake_host.state().answered = (0, 0);
     stage.request("shop.example");
     stage.pass("0s").await;
-    let state = stage.world.state();
+    let state = stage.fake_host.state();
     assert_eq!((state.issued, state.answered), (2, (0, 0)));
 }
 
 #[tokio::test]
-async fn a_forgotten_account_is_made_again_and_another_directory_issues_anew() {
+async fn recreates_lost_account_and_reissues_on_new_directory() {
     let mut stage = Stage::new().await;
     stage.want("shop.example");
     stage.pass("0s").await;
-    let edges = stage.world.state().edges.clone();
+    let edges = stage.fake_host.state().edges.clone();
     let options = PebbleOptions::new(edges.http_port.expect("served"), edges.tls_port.expect("served"));
     let second = Pebble::start(&stage.dir.path().join("second"), &options).expect("pebble starts");
     stage.front.state().upstream = Some(second.address);
     stage.request("shop.example");
     stage.pass("0s").await;
-    assert_eq!((stage.world.state().issued, stage.front.state().accounts), (2, 2));
+    assert_eq!((stage.fake_host.state().issued, stage.front.state().accounts), (2, 2));
 
     stage.config.directory = stage.pebble.directory.clone();
     stage.restart();
@@ -201,7 +201,7 @@ async fn a_forgotten_account_is_made_again_and_another_directory_issues_anew() {
 }
 
 #[test]
-fn bad_flags_are_refused_by_name() {
+fn rejects_invalid_flags_by_name() {
     let good = || Config::new(LETS_ENCRYPT);
     let binding = ExternalAccount { kid: "kid".into(), key: "not base64!".into() };
     for (config, flag) in [

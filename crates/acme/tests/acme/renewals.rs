@@ -1,6 +1,6 @@
 //! When certificates are renewed. Renewal information comes from the stand-in in `front`.
 
-use crate::world::{Stage, span};
+use crate::fake_host::{Stage, span};
 use holdfast_acme::Host;
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ async fn renewal_is_after_two_thirds_of_any_lifetime() {
     let mut stage = Stage::new().await;
     stage.config.counts_limits = false;
     for (lifetime, before, after) in [("30s", "19s", "1s"), ("6d", "95h", "1h"), ("90d", "59d", "1d")] {
-        stage.world.state().names.clear();
+        stage.fake_host.state().names.clear();
         stage.front.state().lifetime = span(lifetime);
         stage.want(NAME);
         stage.pass("0s").await;
@@ -26,19 +26,19 @@ async fn renewal_is_after_two_thirds_of_any_lifetime() {
 }
 
 #[tokio::test]
-async fn retries_are_as_quick_as_a_short_lifetime_needs() {
+async fn retry_interval_scales_with_short_lifetime() {
     let mut stage = Stage::new().await;
-    let start = stage.world.now();
+    let start = stage.fake_host.now();
     stage.front.state().lifetime = span("30s");
     stage.front.state().away = (start.plus(span("15s")), start.plus(span("28s")));
     stage.want(NAME);
     stage.pass("31s").await;
-    let state = stage.world.state();
+    let state = stage.fake_host.state();
     assert_eq!((state.issued, state.gaps.len()), (2, 0));
 }
 
 #[tokio::test]
-async fn the_cas_window_decides_and_the_order_says_what_it_replaces() {
+async fn renewal_follows_ari_window_and_sets_replaces() {
     let mut stage = Stage::new().await;
     stage.front.state().windows = Some(BTreeMap::new());
     stage.want(NAME);
@@ -48,10 +48,10 @@ async fn the_cas_window_decides_and_the_order_says_what_it_replaces() {
     let (start, end) = (first.not_before.plus(span("70d")), first.not_before.plus(span("72d")));
     stage.front.state().windows = Some([(id.clone(), (start, end))].into());
     stage.pass("1d").await;
-    let (asked, writes) = (stage.front.state().suggestions, stage.world.state().writes);
+    let (suggestions, writes) = (stage.front.state().suggestions, stage.fake_host.state().writes);
     stage.pass("3d").await;
-    assert_eq!(stage.front.state().suggestions - asked, 24, "every three hours, as Retry-After says");
-    assert_eq!(stage.world.state().writes, writes, "the same window is not stored again");
+    assert_eq!(stage.front.state().suggestions - suggestions, 24, "every three hours, as Retry-After says");
+    assert_eq!(stage.fake_host.state().writes, writes, "the same window is not stored again");
     stage.pass("69d").await;
     let second = stage.certificate(NAME);
     assert!((start.minus(span("1s"))..end).contains(&second.not_before), "{second:?}");

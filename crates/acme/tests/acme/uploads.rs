@@ -47,7 +47,7 @@ fn a_bundle_is_read_and_its_key_is_kept_out_of_the_chain() {
 }
 
 #[test]
-fn each_fault_has_its_message() {
+fn each_validation_error_has_a_message() {
     let (leaf, issuer, key) = made(|_| {});
     let (leaf, other_key) = (leaf.pem(), KeyPair::generate().unwrap().serialize_pem());
     let changed = |change: fn(&mut CertificateParams)| {
@@ -61,7 +61,7 @@ fn each_fault_has_its_message() {
         ((leaf.clone(), leaf.clone()), "no private key found"),
         ((leaf.replace("-----END CERTIFICATE-----", ""), key.clone()), "not valid PEM"),
         ((key.replace("PRIVATE KEY", "CERTIFICATE"), key.clone()), "cannot be read"),
-        ((leaf.repeat(holdfast_acme::CHAIN_PEM / leaf.len() + 1), key.clone()), "too large"),
+        ((leaf.repeat(holdfast_acme::CHAIN_PEM_BYTES / leaf.len() + 1), key.clone()), "too large"),
         (changed(|params| params.not_after = date_time_ymd(2026, 5, 1)), "expired at 2026-05-01"),
         (changed(|params| params.not_before = date_time_ymd(2026, 7, 1)), "not valid before 2026-07-01"),
         (changed(|params| params.subject_alt_names.clear()), "no DNS name"),
@@ -76,7 +76,7 @@ fn each_fault_has_its_message() {
 }
 
 #[test]
-fn keys_of_openssl_are_taken_or_refused_by_their_kind() {
+fn accepts_or_rejects_openssl_keys_by_type() {
     let dir = tempfile::tempdir().unwrap();
     for (make_key, refusal) in [
         ("genrsa -traditional 2048", None),

@@ -23,7 +23,7 @@ use tokio::{
 /// Log requests an agent answers at once.
 const LOG_READERS: usize = 16;
 /// The interval at which a host repeats an unchanged image report, in case the server is new.
-const IMAGES_REPORT_EVERY: DurationMs = DurationMs::from_secs(60);
+const IMAGE_REPORT_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// How long a host that has booted waits for its current plan before it starts the stored one. It covers a network that
 /// comes up after the agent, or one server that does not answer.
 const BOOT_PLAN_WAIT: DurationMs = DurationMs::from_secs(10);
@@ -156,7 +156,7 @@ impl Inner {
         loop {
             let images = self.shared.images.stored();
             let is_known = |(known, at): &(StoredImages, Instant)| {
-                *known == images && at.elapsed() < Duration::from(IMAGES_REPORT_EVERY)
+                *known == images && at.elapsed() < Duration::from(IMAGE_REPORT_INTERVAL)
             };
             let new_images = (!sent.as_ref().is_some_and(is_known)).then_some(images);
             let lease = self.lease(new_images.clone());

@@ -21,11 +21,11 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 /// The interval at which writable layers are measured.
-const SCRATCH_LOOK: DurationMs = DurationMs::from_secs(60);
+const SCRATCH_SCAN_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// The interval of image cleanup while a host has enough space.
-const IMAGES_CLEANED: DurationMs = DurationMs::from_secs(600);
+const IMAGE_GC_INTERVAL: DurationMs = DurationMs::from_secs(600);
 /// The minimum interval between firewall checks, however often rules are removed on the host.
-const FIREWALL_PAUSE: DurationMs = DurationMs::from_ms(500);
+const FIREWALL_CHECK_MIN_INTERVAL: DurationMs = DurationMs::from_ms(500);
 
 impl Inner {
     /// Sends the instances and their readiness to the resolver after each change.
@@ -72,7 +72,7 @@ impl Inner {
         }
         loop {
             self.shared.containers.network.enforce_firewall(self.link.servers()).await;
-            sleep(Duration::from(FIREWALL_PAUSE)).await;
+            sleep(Duration::from(FIREWALL_CHECK_MIN_INTERVAL)).await;
             let removed = async {
                 match &monitor {
                     Ok(monitor) => monitor.changed().await,
@@ -86,7 +86,7 @@ impl Inner {
     /// Checks how much data instances have written over their images: a restart deletes it.
     pub(super) async fn check_scratch(self: Arc<Self>) {
         loop {
-            sleep(Duration::from(SCRATCH_LOOK)).await;
+            sleep(Duration::from(SCRATCH_SCAN_INTERVAL)).await;
             let all: Vec<_> =
                 self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
             for (id, status) in all.into_iter().filter(|(_, status)| status.lock().is_running) {
@@ -107,7 +107,7 @@ impl Inner {
             let dir = &self.config.data_dir;
             let before = *self.pressure.borrow();
             let mut found = disk_pressure::judge(before, disk_pressure::space(dir));
-            if found.is_some() || cleaned.elapsed() > Duration::from(IMAGES_CLEANED) {
+            if found.is_some() || cleaned.elapsed() > Duration::from(IMAGE_GC_INTERVAL) {
                 cleaned = Instant::now();
                 self.evict_images(Evict::AsNeeded).await;
                 found = disk_pressure::judge(before, disk_pressure::space(dir));

@@ -37,10 +37,9 @@ use crate::{
 };
 use holdfast_rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
 use holdfast_types::{
-    DurationMs, Generation, HostPattern, InstanceId,
-    history::Held,
-    limits,
+    DurationMs, Generation, HostPattern, InstanceId, limits,
     plan::{Change, NodePlan, Reason},
+    plan_lineage::Held,
 };
 use parking_lot::Mutex;
 use std::{

@@ -86,7 +86,7 @@ fn nothing_is_written_through_a_link() {
 }
 
 #[test]
-fn an_archive_that_is_cut_is_an_error_and_leaves_the_old_file() {
+fn truncated_archive_fails_and_keeps_old_file() {
     let (_dir, from, to, _) = places();
     fs::write(from.join("file"), [7; 2048]).unwrap();
     fs::write(to.join("file"), "old").unwrap();

@@ -101,7 +101,8 @@ impl ConfigFiles {
         let namespaces = self.follow_set(&mut *self.state.lock().await, spec).await;
         for WrittenNamespace { path, config, mut is_written } in namespaces {
             let written =
-                timeout(limits::CONFIG_ANSWER.into(), is_written.wait_for(|written| *written)).await;
+                timeout(limits::CONFIG_RESPONSE_TIMEOUT.into(), is_written.wait_for(|written| *written))
+                    .await;
             if !matches!(written, Ok(Ok(_))) {
                 let known = config.known();
                 let why = match (&known.trouble, known.source) {
@@ -255,7 +256,7 @@ async fn write_updates(
                 tracing::warn!(%namespace, %error, "cannot update the configuration files of instances; retrying");
                 config.say(Some(&format!("its files cannot be written: {error}")));
                 problem.get_or_insert_with(|| ReportedProblem(config.clone()));
-                sleep(Duration::from(limits::CONFIG_ANSWER)).await;
+                sleep(Duration::from(limits::CONFIG_RESPONSE_TIMEOUT)).await;
             }
             Err(_) => return,
         }

@@ -11,7 +11,7 @@
 //! - the content of a version never changes.
 
 use crate::runtime::rootfs;
-use holdfast_client::{Document, form};
+use holdfast_client::{Document, render};
 use holdfast_types::{ConfigKey, EventId, Name, NamespacePath, ValueKind};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -42,7 +42,8 @@ pub(crate) fn set_name(org: &Name, namespaces: &[NamespacePath]) -> String {
 /// The disk failed. The previous version stays.
 pub(crate) fn write(dir: &Path, namespace: &NamespacePath, document: &Document) -> io::Result<()> {
     let name = namespace.as_str().replace('/', ".");
-    let whole = form::write(document, form::Format::Json, form::Keys::Whole).map_err(io::Error::other)?.text;
+    let whole =
+        render::write(document, render::Format::Json, render::Keys::Whole).map_err(io::Error::other)?.text;
     let link = dir.join(&name);
     let present = fs::read_link(&link).ok();
     if present.is_some() && fs::read_to_string(link.join("values.json")).is_ok_and(|text| text == whole) {
@@ -83,7 +84,7 @@ fn write_version(dir: &Path, document: &Document, whole: &str) -> io::Result<()>
             let parent = path.strip_prefix(&values).ok().and_then(Path::parent).into_iter();
             let parents: Vec<&Path> = parent.flat_map(Path::ancestors).collect();
             parents.iter().rev().try_for_each(|part| make_dir(&values.join(part)))?;
-            write_file(&path, &form::bytes(row))?;
+            write_file(&path, &render::bytes(row))?;
         }
     }
     // Syncing each file would take too long.
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn each_value_is_a_file_and_all_are_one_document() {
+    fn writes_file_per_value_and_combined_document() {
         let dir = tempfile::tempdir().expect("a directory");
         let namespace = "shop/prod".parse().expect("a namespace");
         let long = "k".repeat(256);
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_replaced_atomically_and_open_files_stay_readable() {
+    fn atomic_version_swap_keeps_open_files_readable() {
         let dir = tempfile::tempdir().expect("a directory");
         let namespace: NamespacePath = "shop".parse().expect("a namespace");
         let link = || fs::read_link(dir.path().join("shop")).expect("a link");

@@ -180,8 +180,8 @@ mod tests {
         let many: Vec<IpAddr> =
             (1..=40_u16).map(|last| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, last])).collect();
         let name = "web.a-name-that-is-about-as-long-as-names-are.internal";
-        let asked = ask(name, TYPE::AAAA);
-        let question = parse(&asked);
+        let query = ask(name, TYPE::AAAA);
+        let question = parse(&query);
         let answer = |turn| question.answer(Found::Addresses(many.clone()), turn);
         let (first, second) = (answer(0), answer(1));
         assert!(first.len() <= 512, "{}", first.len());

@@ -26,8 +26,8 @@ pub(crate) use table::{Entry, Table};
 pub use server::run as resolve;
 
 /// The probe interval of an instance that has not responded yet.
-pub(crate) const PROBE_FIRST: DurationMs = DurationMs::from_ms(50);
+pub(crate) const PROBE_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(50);
 /// How long a resolver waits for one nameserver of its host. Clients wait 5 s for all of it.
-pub(crate) const RESOLVER_UPSTREAM: DurationMs = DurationMs::from_secs(1);
+pub(crate) const RESOLVER_UPSTREAM_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 /// The name with which the agent queries the status of its resolver, in the class for such queries (RFC 4892).
 const STATUS: &str = "status.holdfast";

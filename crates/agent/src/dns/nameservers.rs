@@ -1,6 +1,6 @@
 //! Queries the nameservers of the host.
 
-use super::RESOLVER_UPSTREAM;
+use super::RESOLVER_UPSTREAM_TIMEOUT;
 use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};
 use std::{
@@ -78,7 +78,7 @@ pub(super) async fn ask(
     question: &[u8],
     protocol: Protocol,
 ) -> Result<Vec<u8>, NoAnswer> {
-    let limit = Duration::from(RESOLVER_UPSTREAM);
+    let limit = Duration::from(RESOLVER_UPSTREAM_TIMEOUT);
     let first = preferred.get(servers);
     let mut refusals = Vec::new();
     // A single nameserver is queried several times, because packets can be lost.
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn nameservers_are_read_as_the_c_library_reads_them() {
+    fn parses_nameservers_like_libc() {
         let text = "# by hand\nsearch example.org\nnameserver 192.0.2.1\nnameserver\t2001:db8::1 \nnameserver fe80::1%7\noptions edns0\n";
         let found: Vec<String> = nameservers(text).iter().map(ToString::to_string).collect();
         assert_eq!(found, ["192.0.2.1:53", "[2001:db8::1]:53", "[fe80::1%7]:53"]);

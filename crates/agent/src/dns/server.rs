@@ -1,7 +1,7 @@
 //! The process of the resolver: `holdfast resolver DIRECTORY`. Standard input and output are its sockets.
 
 use super::{
-    RESOLVER_UPSTREAM,
+    RESOLVER_UPSTREAM_TIMEOUT,
     message::Question,
     nameservers::{self, NoAnswer, Protocol},
     table::{Entry, Found, Table},
@@ -27,9 +27,9 @@ use std::{
 use tokio::{net::TcpStream, time::timeout};
 
 /// Concurrent queries of all instances at a host's resolver.
-const RESOLVER_QUESTIONS: usize = 2048;
+const RESOLVER_QUERIES_MAX: usize = 2048;
 /// Concurrent queries of one instance.
-const RESOLVER_QUESTIONS_OF_ONE: usize = 256;
+const RESOLVER_INSTANCE_QUERIES_MAX: usize = 256;
 /// How long a connection to a resolver may be silent.
 const RESOLVER_IDLE: DurationMs = DurationMs::from_secs(10);
 /// The file with the instances, written by the agent.
@@ -67,7 +67,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let _ = timeout(Duration::from(RESOLVER_UPSTREAM) * 5, finished).await;
+        let _ = timeout(Duration::from(RESOLVER_UPSTREAM_TIMEOUT) * 5, finished).await;
         Ok(())
     })
 }
@@ -212,7 +212,7 @@ impl Server {
         let mut running = self.running.lock();
         let all: usize = running.values().sum();
         let own = running.entry(client).or_default();
-        if *own >= RESOLVER_QUESTIONS_OF_ONE || all >= RESOLVER_QUESTIONS {
+        if *own >= RESOLVER_INSTANCE_QUERIES_MAX || all >= RESOLVER_QUERIES_MAX {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return None;
         }

@@ -1,6 +1,6 @@
 //! The agent's side of the resolver: writes its table, and starts it again when it ends.
 
-use super::{PROBE_FIRST, RESOLVER_UPSTREAM};
+use super::{PROBE_STARTUP_INTERVAL, RESOLVER_UPSTREAM_TIMEOUT};
 use super::{
     STATUS,
     server::{Report, TABLE},
@@ -131,7 +131,7 @@ impl ResolverSupervisor {
     pub(crate) async fn run(&self) {
         let Some(helper) = &self.helper else { return std::future::pending().await };
         while !helper.directory.join(TABLE).exists() {
-            tokio::time::sleep(Duration::from(PROBE_FIRST)).await;
+            tokio::time::sleep(Duration::from(PROBE_STARTUP_INTERVAL)).await;
         }
         let mut backoff = Backoff::restart();
         let mut running = helper.find();
@@ -185,7 +185,7 @@ impl ResolverSupervisor {
     async fn watch(&self, process: &Process) {
         let mut silent = None;
         loop {
-            let report = timeout(Duration::from(RESOLVER_UPSTREAM), self.ask()).await;
+            let report = timeout(Duration::from(RESOLVER_UPSTREAM_TIMEOUT), self.ask()).await;
             let report = report.ok().and_then(Result::ok);
             let trouble = match (&report, silent) {
                 (Some(report), Some(before)) if report.silent > before => {

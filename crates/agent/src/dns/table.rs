@@ -148,7 +148,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_silent_host_is_avoided_only_while_another_has_a_ready_instance() {
+    fn skips_unresponsive_host_only_if_another_is_ready() {
         let instances = vec![
             entry("acme/shop/prod/web", &["fd00:0:0:1::7"], true),
             entry("acme/shop/prod/web", &["fd00:0:0:2::7", "10.0.2.7"], true),

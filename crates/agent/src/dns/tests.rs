@@ -54,26 +54,29 @@ impl Drop for Nameserver {
     }
 }
 
-struct World {
+struct TestResolver {
     dir: tempfile::TempDir,
     address: SocketAddr,
     /// The address of the instance.
     from: Ipv4Addr,
 }
 
-impl World {
+impl TestResolver {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let udp = std::net::UdpSocket::bind((own(1), 0)).expect("a port");
         let address = udp.local_addr().expect("bound");
         let tcp = std::net::TcpListener::bind(address).expect("the same port");
-        let world = Self { dir, address, from: own(2) };
-        world.write("resolv.conf", "");
-        world.tell(&Table { instances: vec![entry("acme/shop/prod/web", &[&world.from.to_string()], true)] });
-        let server = Server::new(udp.into(), tcp.into(), world.file("table.json"), world.file("resolv.conf"))
-            .expect("sockets");
+        let resolver = Self { dir, address, from: own(2) };
+        resolver.write("resolv.conf", "");
+        resolver.tell(&Table {
+            instances: vec![entry("acme/shop/prod/web", &[&resolver.from.to_string()], true)],
+        });
+        let server =
+            Server::new(udp.into(), tcp.into(), resolver.file("table.json"), resolver.file("resolv.conf"))
+                .expect("sockets");
         tokio::spawn(Arc::new(server).serve());
-        world
+        resolver
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -147,57 +150,57 @@ fn addresses(packet: &Packet<'_>) -> Vec<String> {
 
 #[tokio::test]
 async fn external_names_use_the_current_nameservers_of_the_host() {
-    let world = World::new();
+    let resolver = TestResolver::new();
     let many: Vec<String> = (0..200).map(|last| format!("--host-record=many.test,192.0.2.{last}")).collect();
     let mut records: Vec<&str> = many.iter().map(String::as_str).collect();
     records.extend(["--host-record=only4.test,192.0.2.7", "--host-record=old.test,192.0.2.8"]);
     let first = Nameserver::start(own(11), &records);
     let _second = Nameserver::start(own(12), &["--host-record=only4.test,192.0.2.99"]);
-    world.write("resolv.conf", &format!("nameserver {}\nnameserver {}\n", own(11), own(12)));
+    resolver.write("resolv.conf", &format!("nameserver {}\nnameserver {}\n", own(11), own(12)));
 
-    let answer = world.ask("only4.test", TYPE::A).await;
+    let answer = resolver.ask("only4.test", TYPE::A).await;
     assert_eq!(addresses(&answer), ["192.0.2.7"]);
-    let other = world.ask("only4.test", TYPE::AAAA).await;
+    let other = resolver.ask("only4.test", TYPE::AAAA).await;
     assert_eq!((other.rcode(), other.answers.len()), (RCODE::NoError, 0), "musl needs that");
-    assert_eq!(world.ask("nope.test", TYPE::A).await.rcode(), RCODE::NameError);
+    assert_eq!(resolver.ask("nope.test", TYPE::A).await.rcode(), RCODE::NameError);
 
     // Clients without TCP get a truncated answer; others get the complete one.
-    let cut = world.ask("many.test", TYPE::A).await;
+    let cut = resolver.ask("many.test", TYPE::A).await;
     assert!(cut.has_flags(PacketFlag::TRUNCATION) && cut.answers.len() > 20, "{}", cut.answers.len());
     let mut wide = question("many.test", TYPE::A);
     *wide.opt_mut() = Some(OPT { opt_codes: vec![], udp_packet_size: 1232, version: 0 });
-    assert!(world.ask_from(world.from, &wide).await.answers.len() > 60);
-    let whole = world.ask_by_tcp(&[question("many.test", TYPE::A), question("old.test", TYPE::A)]).await;
+    assert!(resolver.ask_from(resolver.from, &wide).await.answers.len() > 60);
+    let whole = resolver.ask_by_tcp(&[question("many.test", TYPE::A), question("old.test", TYPE::A)]).await;
     assert_eq!(whole.iter().map(|answer| answer.answers.len()).collect::<Vec<_>>(), [200, 1]);
 
     // If the first nameserver fails, the next one is used, and is preferred from then on.
     drop(first);
-    assert_eq!(addresses(&world.ask("only4.test", TYPE::A).await), ["192.0.2.99"]);
+    assert_eq!(addresses(&resolver.ask("only4.test", TYPE::A).await), ["192.0.2.99"]);
     // If none responds, the client gets an error before its timeout. A changed configuration is used at once.
-    world.write("resolv.conf", &format!("nameserver {}\n", own(13)));
-    let none = world.ask("only4.test", TYPE::A).await;
+    resolver.write("resolv.conf", &format!("nameserver {}\n", own(13)));
+    let none = resolver.ask("only4.test", TYPE::A).await;
     assert_eq!(none.rcode(), RCODE::ServerFailure);
-    world.write("resolv.conf", &format!("nameserver {}\n", own(12)));
-    assert_eq!(addresses(&world.ask("only4.test", TYPE::A).await).len(), 1);
+    resolver.write("resolv.conf", &format!("nameserver {}\n", own(12)));
+    assert_eq!(addresses(&resolver.ask("only4.test", TYPE::A).await).len(), 1);
 }
 
 #[tokio::test]
 async fn instance_names_are_internal_and_follow_the_agent() {
-    let world = World::new();
-    let web = entry("acme/shop/prod/web", &[&world.from.to_string(), "fd00::1"], true);
+    let resolver = TestResolver::new();
+    let web = entry("acme/shop/prod/web", &[&resolver.from.to_string(), "fd00::1"], true);
     let db = entry("acme/shop/prod/db", &["fd00::2", "10.9.0.2"], true);
-    world.tell(&Table { instances: vec![web.clone(), db.clone()] });
+    resolver.tell(&Table { instances: vec![web.clone(), db.clone()] });
     let both = [question("DB.internal", TYPE::A), question("db.internal", TYPE::AAAA)];
-    let both = world.ask_by_tcp(&both).await;
+    let both = resolver.ask_by_tcp(&both).await;
     let found: Vec<String> = both.iter().flat_map(addresses).collect();
     assert_eq!(found, ["10.9.0.2", "fd00::2"]);
-    let name = world.ask("2.0.9.10.in-addr.arpa", TYPE::PTR).await;
+    let name = resolver.ask("2.0.9.10.in-addr.arpa", TYPE::PTR).await;
     assert!(matches!(&name.answers[0].rdata, RData::PTR(name) if name.0.to_string() == "db.internal"));
 
-    world.tell(&Table { instances: vec![web, super::Entry { is_ready: false, ..db }] });
-    let gone = world.ask("db.internal", TYPE::AAAA).await;
+    resolver.tell(&Table { instances: vec![web, super::Entry { is_ready: false, ..db }] });
+    let gone = resolver.ask("db.internal", TYPE::AAAA).await;
     assert_eq!((gone.rcode(), gone.answers.len()), (RCODE::NoError, 0));
-    assert_eq!(world.ask("x.internal", TYPE::A).await.rcode(), RCODE::NameError);
-    let stranger = world.ask_from(own(3), &question("web.internal", TYPE::AAAA)).await;
+    assert_eq!(resolver.ask("x.internal", TYPE::A).await.rcode(), RCODE::NameError);
+    let stranger = resolver.ask_from(own(3), &question("web.internal", TYPE::AAAA)).await;
     assert_eq!(stranger.rcode(), RCODE::Refused);
 }

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_keeps_some_memory_for_itself() {
+    fn reserves_memory_for_system() {
         let total = total_memory("MemFree: 1 kB\nMemTotal:       16777216 kB\n");
         assert_eq!(total, 16 << 30);
         assert_eq!(available(total), ByteSize::from_mib(15 * 1024 - 256));

@@ -22,8 +22,8 @@ pub(crate) fn space(dir: &Path) -> Option<Space> {
 pub(crate) fn judge(before: Option<Reason>, space: Option<Space>) -> Option<Reason> {
     let space = space?;
     let limit = match before {
-        None => limits::DISK_SHORT.bytes().min(space.total / 20),
-        Some(_) => limits::DISK_ENOUGH.bytes().min(space.total * 3 / 40),
+        None => limits::DISK_LOW_FREE_BYTES.bytes().min(space.total / 20),
+        Some(_) => limits::DISK_RESUME_FREE_BYTES.bytes().min(space.total * 3 / 40),
     };
     (space.free < limit).then_some(Reason::DiskFull)
 }

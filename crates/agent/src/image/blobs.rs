@@ -36,7 +36,7 @@ impl Blobs {
         let file = self.cached(digest).await?;
         spawn_blocking(move || {
             let mut bytes = Vec::new();
-            let limit = holdfast_types::limits::IMAGE_DOCUMENT.bytes();
+            let limit = holdfast_types::limits::IMAGE_METADATA_BYTES.bytes();
             file.take(limit).read_to_end(&mut bytes).ok().map(|_| bytes)
         })
         .await

@@ -19,12 +19,12 @@ mod blobs;
 mod download;
 mod error;
 mod layer;
-mod member;
 pub(crate) mod overlay;
 mod pull;
 mod record;
 mod store;
 mod stream;
+mod tar_entry;
 mod tree;
 mod unpack;
 #[cfg(test)]

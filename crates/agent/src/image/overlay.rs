@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_maximum_number_of_layers_is_mounted_in_both_ways() {
+    fn mounts_maximum_layer_count_with_both_methods() {
         let dir = tempfile::tempdir().expect("a directory");
         let layers = layers(dir.path());
         let (root, spare) = (dir.path().join("root"), dir.path().join("spare"));

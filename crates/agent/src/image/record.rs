@@ -14,7 +14,7 @@ use std::{
 /// The version of the record. Images with another one are pulled again.
 const VERSION: u32 = 1;
 
-const MAX_BYTES: u64 = 2 * limits::IMAGE_DOCUMENT.bytes();
+const MAX_BYTES: u64 = 2 * limits::IMAGE_METADATA_BYTES.bytes();
 
 /// One image. The modification time of the file is the last use of the image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -36,9 +36,9 @@ use tokio::sync::Semaphore;
 /// until there are this many.
 const IMAGE_PULLS: usize = 8;
 /// The delay between a pull and the sync of its layers, so that instances start first.
-const IMAGE_SETTLED: DurationMs = DurationMs::from_secs(3);
+const IMAGE_SYNC_DELAY: DurationMs = DurationMs::from_secs(3);
 /// How long an image stays on a host that has no instance of it and may not have to roll back to it.
-const IMAGE_UNUSED: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+const IMAGE_UNUSED_TTL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// A cached image. It is not evicted while this is referenced.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ pub struct UnpackedImage {
 /// How many unused images are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evict {
-    /// Those not used for [`IMAGE_UNUSED`], and more while less than [`limits::DISK_ENOUGH`] is free.
+    /// Those not used for [`IMAGE_UNUSED_TTL`], and more while less than [`limits::DISK_RESUME_FREE_BYTES`] is free.
     AsNeeded,
     /// All, because an image did not fit.
     Everything,
@@ -192,7 +192,7 @@ impl ImageStore {
             });
             tokio::spawn(async move {
                 // The instances that start now need the disk first.
-                tokio::time::sleep(IMAGE_SETTLED.into()).await;
+                tokio::time::sleep(IMAGE_SYNC_DELAY.into()).await;
                 if let Err(error) = tokio::task::spawn_blocking(move || store.sync()).await {
                     tracing::error!(%error, "syncing layers has failed");
                 }
@@ -234,15 +234,16 @@ impl ImageStore {
                 record::touch(&store.records(), digest, now);
             }
         }
-        let is_enough =
-            || extent == Evict::AsNeeded && store.free().is_ok_and(|free| free >= limits::DISK_ENOUGH);
+        let is_enough = || {
+            extent == Evict::AsNeeded && store.free().is_ok_and(|free| free >= limits::DISK_RESUME_FREE_BYTES)
+        };
         let mut freed = store.blobs.evict(&is_enough)?.bytes();
         loop {
             freed += store.remove_unused_layers()?;
             let unused_since = if is_enough() {
-                now - Duration::from(IMAGE_UNUSED)
+                now - Duration::from(IMAGE_UNUSED_TTL)
             } else {
-                now + Duration::from(IMAGE_UNUSED)
+                now + Duration::from(IMAGE_UNUSED_TTL)
             };
             let Some(oldest) = store.state.lock().take_oldest(keep, unused_since) else { break };
             fs::remove_file(record::path(&store.records(), &oldest)).or_else(ok_if_missing)?;
@@ -288,7 +289,7 @@ impl State {
         };
         let mut images: Vec<StoredImage> = self.images.iter().map(image).collect();
         images.sort_by(|one, other| other.own.cmp(&one.own).then_with(|| one.digest.cmp(&other.digest)));
-        images.truncate(limits::IMAGES_SHOWN);
+        images.truncate(limits::IMAGES_REPORTED_MAX);
         StoredImages { disk: size(&mut self.layers.values()), images }
     }
 

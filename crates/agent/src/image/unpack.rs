@@ -9,8 +9,8 @@
 
 use super::{
     error::PullError,
-    member::{Kind, Member, Members},
     stream::{Budget, Stream},
+    tar_entry::{Kind, Member, Members},
     tree::{self, Entry, Tree},
     whiteout::{self, Whiteout},
 };

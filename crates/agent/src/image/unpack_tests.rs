@@ -380,7 +380,7 @@ fn pax(key: &str, value: &str) -> Vec<u8> {
 }
 
 #[test]
-fn too_deep_and_too_many_are_refused() {
+fn rejects_excessive_depth_and_entry_count() {
     let deep = "d/".repeat(IMAGE_DEPTH + 1);
     assert!(Bench::new().refusal(&[archive(&[dir(&deep)])]).contains("nested deeper"));
     // A link is no ladder to get deeper.
@@ -402,7 +402,7 @@ fn too_deep_and_too_many_are_refused() {
 }
 
 #[test]
-fn compression_is_told_by_the_bytes_and_damage_is_refused() {
+fn detects_compression_by_magic_and_rejects_corruption() {
     let plain = archive(&[file("a", &"text ".repeat(1000)), file("b", "end")]);
     let gzip = |bytes: &[u8]| {
         let mut to = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());

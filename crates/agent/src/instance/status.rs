@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Processes for which an agent remembers an unclean last stop.
-const BAD_STOPS: usize = 1024;
+const UNCLEAN_STOPS_MAX: usize = 1024;
 
 /// The status of one instance, shared by its supervisor and the lease.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl UncleanStops {
         let key = (spec.env_id, spec.process.clone());
         let mut all = self.0.lock();
         all.remove(&key);
-        if let Some(problem) = problem.filter(|_| all.len() < BAD_STOPS) {
+        if let Some(problem) = problem.filter(|_| all.len() < UNCLEAN_STOPS_MAX) {
             all.insert(key, problem);
         }
     }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_stop_is_remembered_until_one_is_in_time() {
+    fn unclean_stop_is_kept_until_next_timely_stop() {
         let (stops, spec) = (UncleanStops::default(), crate::fixtures::spec(1));
         stops.note(&spec, Some("was slow".into()));
         assert_eq!(stops.of(&spec).as_deref(), Some("was slow"));

@@ -25,7 +25,7 @@ use crate::{
     network::relay::RelaySupervisor,
     probe::Prober,
     runtime::{
-        bind::Access,
+        bind_mounts::Access,
         container::{Containers, Created, Parts, StartError, Stop},
         exit_reason::{self, Exit},
         monitor::Process,

@@ -115,7 +115,7 @@ async fn copy(host: &Host, event: u64) -> (std::path::PathBuf, String) {
 }
 
 #[tokio::test]
-async fn fm_cfg9_an_instance_reads_new_values_in_place_and_has_them_after_a_power_cut_without_a_server() {
+async fn fm_cfg9_config_updates_live_and_survives_power_loss() {
     let mut host = Host::new();
     let number = number();
     let (id, spec) = (InstanceId::from_u128(number), reader(number));

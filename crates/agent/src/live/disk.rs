@@ -5,7 +5,7 @@ use holdfast_types::{ByteSize, VolumeId, plan::Reason};
 use std::{fs, io::Write};
 
 #[tokio::test]
-async fn fm_j1_a_full_disk_stops_new_instances_only_and_mends_by_itself() {
+async fn fm_j1_full_disk_blocks_only_new_instances_and_recovers() {
     let mut host = Host::new();
     host.small_disk = Some(Small::mount(host.data()));
     let numbers = [number(), number()];
@@ -41,7 +41,7 @@ async fn fm_j1_a_full_disk_stops_new_instances_only_and_mends_by_itself() {
 }
 
 #[tokio::test]
-async fn fm_j1_on_a_full_disk_old_logs_go_and_volumes_and_reports_go_on() {
+async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
     let mut host = Host::new();
     let (image, data) = (host.dir.path().join("disk.img"), host.data());
     let script = r#"mkdir "$1" && mkfs.ext4 -q -m 0 -b 4096 "$0" 384M && mount -o loop "$0" "$1""#;

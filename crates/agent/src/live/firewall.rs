@@ -83,13 +83,13 @@ fn eth0(pid: i32) -> u32 {
 
 /// Two instances of different apps, and the machine next to their host.
 #[derive(Clone)]
-struct World {
+struct TestNetwork {
     red: (i32, Ipv6Addr),
     blue: (i32, Ipv6Addr),
     machine: i32,
 }
 
-impl World {
+impl TestNetwork {
     /// The connections that are possible but must not be.
     async fn open(&self) -> Vec<&'static str> {
         let own = self.clone();
@@ -152,7 +152,7 @@ impl World {
 }
 
 /// Two instances that are ready, so the host can connect to them.
-async fn two(host: &mut Host, machine: &Machine) -> (World, Vec<(InstanceId, InstanceSpec)>) {
+async fn two(host: &mut Host, machine: &Machine) -> (TestNetwork, Vec<(InstanceId, InstanceSpec)>) {
     let one = |env: u128| {
         let number = number();
         (InstanceId::from_u128(number), InstanceSpec { env_id: EnvId::from_u128(env), ..web(number) })
@@ -165,7 +165,7 @@ async fn two(host: &mut Host, machine: &Machine) -> (World, Vec<(InstanceId, Ins
         host.control.wait_ready(*id).await;
     }
     let one = |at: usize| (host.pid(all[at].0), all[at].1.address);
-    (World { red: one(0), blue: one(1), machine: machine.0.id() as i32 }, all)
+    (TestNetwork { red: one(0), blue: one(1), machine: machine.0.id() as i32 }, all)
 }
 
 fn tables() -> String {
@@ -174,31 +174,31 @@ fn tables() -> String {
 }
 
 #[tokio::test]
-async fn fm_h3_instances_are_closed_through_the_death_of_the_agent_and_a_flush_of_all_rules() {
+async fn fm_h3_isolation_survives_agent_crash_and_rule_flush() {
     let machine = own_network().await;
     let mut host = Host::new();
-    let (world, all) = two(&mut host, &machine).await;
-    assert_eq!(world.open().await, [""; 0]);
+    let (network, all) = two(&mut host, &machine).await;
+    assert_eq!(network.open().await, [""; 0]);
     assert!(host.metrics().await.contains("holdfast_agent_firewalled 1\n"));
     host.kill_agent().await;
-    assert_eq!(world.open().await, [""; 0], "nobody looks after them, and they are closed");
+    assert_eq!(network.open().await, [""; 0], "nobody looks after them, and they are closed");
 
     // As after a version without a firewall. All connections are possible, so the checks above were valid.
     must("nft", "flush ruleset");
     for (id, _) in &all {
         must("ip", &format!("link set {} group default", crate::network::veth::host_end(*id)));
     }
-    assert_eq!(world.open().await.len(), 7);
+    assert_eq!(network.open().await.len(), 7);
     host.start_agent().await;
-    assert_eq!(world.open().await, [""; 0], "closed before anything else is done");
+    assert_eq!(network.open().await, [""; 0], "closed before anything else is done");
     let pids: Vec<i32> = all.iter().map(|(id, _)| host.pid(*id)).collect();
-    assert_eq!(pids, [world.red.0, world.blue.0], "none was started anew");
+    assert_eq!(pids, [network.red.0, network.blue.0], "none was started anew");
 
     let table = host.paths().name;
     for removal in ["flush ruleset".to_owned(), format!("flush chain inet {table} past_host")] {
         must("nft", &removal);
         let start = Instant::now();
-        while !world.open().await.is_empty() {
+        while !network.open().await.is_empty() {
             assert!(start.elapsed() < Duration::from_secs(5), "open after: nft {removal}");
         }
     }
@@ -212,7 +212,7 @@ async fn the_firewall_table_is_removed_with_the_last_instance() {
     let machine = own_network().await;
     let (mut host, mut other) = (Host::new(), Host::new());
     other.start_agent().await;
-    let (world, _) = two(&mut host, &machine).await;
+    let (network, _) = two(&mut host, &machine).await;
     let (own, others) = (host.paths().name, other.paths().name);
     assert!(tables().contains(&own) && tables().contains(&others), "{}", tables());
     for stopped in [&mut other, &mut host] {
@@ -221,22 +221,22 @@ async fn the_firewall_table_is_removed_with_the_last_instance() {
         task.await.expect("it ends well");
     }
     assert!(tables().contains(&own) && !tables().contains(&others), "{}", tables());
-    assert_eq!(world.open().await, [""; 0]);
+    assert_eq!(network.open().await, [""; 0]);
 }
 
 #[tokio::test]
-async fn a_service_of_the_host_is_open_to_instances_by_its_address_and_port() {
+async fn host_service_is_allowed_by_address_and_port() {
     let machine = own_network().await;
     let [service, other] = [(); 2].map(|()| TcpListener::bind((HOST, 0)).expect("a service of the host"));
     let [service, other] = [&service, &other].map(|one| one.local_addr().expect("bound"));
     let mut host = Host::new();
     host.services = vec![service];
-    let (world, _) = two(&mut host, &machine).await;
+    let (network, _) = two(&mut host, &machine).await;
     let connects = |to: SocketAddr| {
-        within(world.red.0, move || TcpStream::connect_timeout(&to, Duration::from_secs(3)).is_ok())
+        within(network.red.0, move || TcpStream::connect_timeout(&to, Duration::from_secs(3)).is_ok())
     };
     assert!(connects(service) && !connects(other));
-    assert_eq!(world.open().await, [""; 0]);
+    assert_eq!(network.open().await, [""; 0]);
 }
 
 #[tokio::test]
@@ -244,19 +244,19 @@ async fn remote_edges_are_allowed_by_address() {
     let machine = own_network().await;
     let mut host = Host::new();
     host.edges = vec![MACHINE];
-    let (world, _) = two(&mut host, &machine).await;
-    assert_eq!(world.open().await, ["network to instance"]);
+    let (network, _) = two(&mut host, &machine).await;
+    assert_eq!(network.open().await, ["network to instance"]);
     let beside: Ipv6Addr = "fd99::3".parse().expect("an address");
-    within(world.machine, move || {
+    within(network.machine, move || {
         must("ip", &format!("address del {MACHINE}/64 dev far"));
         must("ip", &format!("address add {beside}/64 dev far nodad"));
         must("ip", &format!("route replace fd00::/64 via {HOST}"));
     });
-    assert_eq!(world.open().await, [""; 0]);
+    assert_eq!(network.open().await, [""; 0]);
 }
 
 #[tokio::test]
-async fn fm_h3_without_its_firewall_no_instance_is_connected_and_those_that_run_go_on() {
+async fn fm_h3_firewall_failure_blocks_only_new_instances() {
     let _machine = own_network().await;
     let mut host = Host::new();
     let (first, second) = (number(), number());

@@ -4,7 +4,7 @@ use super::*;
 use holdfast_types::{ByteSize, DurationMs, plan::Reason};
 
 #[tokio::test]
-async fn an_instance_starts_answers_on_its_own_address_and_reports() {
+async fn instance_starts_serves_on_own_address_and_reports() {
     let (host, id, spec) = host_with_web().await;
     assert!(fetch(&spec, "/").await.expect("it answers").contains("hello"));
     assert_eq!(host.control.seen(id), [Change::Preparing, Change::Booting, Change::Ready]);
@@ -39,10 +39,11 @@ async fn an_instance_is_confined() {
     host.start_agent().await;
     host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
     host.control.wait_ready(id).await;
-    let said = &host.paths().instance(id).log;
+    let output = &host.paths().instance(id).log;
     let end = format!("{}/128", spec.address);
-    wait_until("it has said all", || std::fs::read_to_string(said).unwrap_or_default().contains(&end)).await;
-    let said = std::fs::read_to_string(said).expect("a log");
+    wait_until("it has said all", || std::fs::read_to_string(output).unwrap_or_default().contains(&end))
+        .await;
+    let output = std::fs::read_to_string(output).expect("a log");
     for wanted in [
         "NoNewPrivs:\t1",
         "Seccomp:\t2",
@@ -51,16 +52,16 @@ async fn an_instance_is_confined() {
         "no devices",
         "proc is read-only",
     ] {
-        assert!(said.contains(wanted), "{wanted:?} is not in:\n{said}");
+        assert!(output.contains(wanted), "{wanted:?} is not in:\n{output}");
     }
     // chown, dac_override, fowner, fsetid, kill, setgid, setuid, setpcap, net_bind_service,
     // sys_chroot, audit_write, setfcap; the usual set is ...a80425fb, net_raw is bit 13 and mknod bit 27.
-    assert!(said.contains("CapEff: 00000000a00405fb"), "{said}");
+    assert!(output.contains("CapEff: 00000000a00405fb"), "{output}");
     assert!(!exists(&host.dir.path().join("image/scratch")), "the image itself is untouched");
 }
 
 #[tokio::test]
-async fn one_that_eats_memory_is_killed_at_its_cap_and_named() {
+async fn instance_over_memory_limit_is_oom_killed_and_reported() {
     let mut host = Host::new();
     let (number, id) = new_id();
     let mut spec = script(number, "sleep 0.2; exec tail -c 400m /dev/zero");
@@ -72,7 +73,7 @@ async fn one_that_eats_memory_is_killed_at_its_cap_and_named() {
 }
 
 #[tokio::test]
-async fn one_that_crashes_is_started_again_with_a_growing_wait() {
+async fn crashed_instance_restarts_with_backoff() {
     let mut host = Host::new();
     let (number, id) = new_id();
     host.start_agent().await;
@@ -92,7 +93,7 @@ async fn one_that_crashes_is_started_again_with_a_growing_wait() {
 }
 
 #[tokio::test]
-async fn a_stop_is_graceful_and_then_certain() {
+async fn stop_is_graceful_then_forced() {
     let mut host = Host::new();
     let (kind, deaf) = (number(), number());
     let (kind_id, deaf_id) = (InstanceId::from_u128(kind), InstanceId::from_u128(deaf));
@@ -114,8 +115,8 @@ async fn a_stop_is_graceful_and_then_certain() {
         host.control.wait_collected(id).await;
     }
     assert!(began.elapsed() >= Duration::from_millis(500), "the deaf one had its grace");
-    let said = std::io::read_to_string(kind_log).expect("text");
-    assert!(said.contains("bye"), "the kind one was asked first: {said}");
+    let output = std::io::read_to_string(kind_log).expect("text");
+    assert!(output.contains("bye"), "the kind one was asked first: {output}");
 }
 
 #[tokio::test]
@@ -136,7 +137,7 @@ async fn a_missing_command_is_a_permanent_failure() {
 }
 
 #[tokio::test]
-async fn an_instance_that_never_becomes_ready_is_stopped_after_its_grace_period() {
+async fn never_ready_instance_stops_after_grace_period() {
     let mut host = Host::new();
     let (number, id) = new_id();
     let mut spec = web(number);

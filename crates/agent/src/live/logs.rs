@@ -1,7 +1,7 @@
 //! The output of real instances with the real monitor.
 
 use super::*;
-use crate::{logs::INSTANCE_LOG, logs::LOG_FILE};
+use crate::{logs::INSTANCE_LOG_RETAINED_BYTES, logs::LOG_ROTATE_BYTES};
 use holdfast_api::LogSelect;
 
 impl Host {
@@ -60,7 +60,7 @@ async fn logs_are_followed_and_outlive_runs_and_instances() {
 
 /// `conmon` 2.1.6 closes the previous file when it starts a new one.
 #[tokio::test]
-async fn the_newest_output_of_a_fast_writer_can_be_read_at_any_moment() {
+async fn latest_output_of_fast_writer_is_always_readable() {
     let mut host = Host::new();
     let (number, id) = new_id();
     let (lines, length) = (60_000, 1000);
@@ -79,7 +79,7 @@ async fn the_newest_output_of_a_fast_writer_can_be_read_at_any_moment() {
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else { continue };
         assert_eq!(numbers.len(), last - first + 1, "lines are missing between {first} and {last}");
         assert!(
-            *first == 0 || log.len() as u64 >= INSTANCE_LOG.bytes(),
+            *first == 0 || log.len() as u64 >= INSTANCE_LOG_RETAINED_BYTES.bytes(),
             "only {} bytes are left before line {last}",
             log.len()
         );
@@ -93,5 +93,5 @@ async fn the_newest_output_of_a_fast_writer_can_be_read_at_any_moment() {
         let files = std::fs::read_dir(logs).expect("a directory").flatten();
         files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     };
-    wait_until("what is old was removed", || size() <= 2 * LOG_FILE.bytes()).await;
+    wait_until("what is old was removed", || size() <= 2 * LOG_ROTATE_BYTES.bytes()).await;
 }

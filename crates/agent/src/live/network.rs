@@ -186,7 +186,7 @@ async fn guest(machine: &Machine) -> Machine {
 }
 
 #[tokio::test]
-async fn forwarding_is_limited_to_instances_until_another_program_enables_it() {
+async fn forwarding_is_instance_only_unless_enabled_externally() {
     let (machine, port) = host_of_a_cloud().await;
     std::fs::write("/proc/sys/net/ipv6/conf/lan/accept_ra", "1").expect("a setting of this namespace");
     let guest = guest(&machine).await;
@@ -237,7 +237,7 @@ async fn forwarding_is_limited_to_instances_until_another_program_enables_it() {
 }
 
 #[tokio::test]
-async fn an_instance_of_a_version_without_ipv4_gets_it_while_it_runs() {
+async fn running_legacy_instance_gains_ipv4() {
     let (machine, port) = host_of_a_cloud().await;
     let mut host = Host::new();
     let all = run_in(&mut host, &[1]).await;

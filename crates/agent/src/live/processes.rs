@@ -36,7 +36,7 @@ fn with_init(number: u128, text: &str) -> InstanceSpec {
 }
 
 #[tokio::test]
-async fn an_init_reaps_orphans_passes_signals_on_and_what_ends_early_is_named() {
+async fn init_reaps_orphans_forwards_signals_reports_early_exit() {
     let mut host = Host::new();
     add_nginx(&host.dir.path().join("image"));
     let numbers = [number(), number(), number(), number(), number()];

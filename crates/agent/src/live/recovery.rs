@@ -40,7 +40,7 @@ async fn fm_g_agent_restart_adopts_running_instances() {
 }
 
 #[tokio::test]
-async fn one_that_ended_while_no_agent_ran_is_named_and_started_again() {
+async fn exit_during_agent_downtime_is_reported_and_restarted() {
     let (mut host, id, spec) = host_with_web().await;
     host.kill_agent().await;
     kill(host.pid(id));
@@ -58,7 +58,7 @@ async fn one_that_ended_while_no_agent_ran_is_named_and_started_again() {
 }
 
 #[tokio::test]
-async fn fm_a2_after_a_power_cut_all_is_started_from_the_stored_plan_without_a_server() {
+async fn fm_a2_stored_plan_starts_offline_after_power_loss() {
     let mut host = Host::new();
     let numbers = [number(), number()];
     let all: Vec<_> = numbers
@@ -87,7 +87,7 @@ async fn fm_a2_after_a_power_cut_all_is_started_from_the_stored_plan_without_a_s
 }
 
 #[tokio::test]
-async fn fm_a_crashes_are_mended_while_the_control_plane_is_gone() {
+async fn fm_a_crashed_instances_restart_without_control_plane() {
     let (host, id, spec) = host_with_web().await;
     host.control.is_gone.store(true, Ordering::Relaxed);
     let pid = host.pid(id);
@@ -142,7 +142,7 @@ async fn a_start_that_was_never_reported_is_reported_when_adopted() {
 }
 
 #[tokio::test]
-async fn an_agent_starts_despite_damaged_reports_and_a_metrics_port_in_use() {
+async fn agent_starts_with_corrupt_reports_and_busy_metrics_port() {
     let (mut host, id, _) = host_with_web().await;
     let pid = host.pid(id);
     host.kill_agent().await;

@@ -92,7 +92,7 @@ fn must(program: &str, args: &[&str]) {
 }
 
 #[tokio::test]
-async fn fm_k_without_its_registry_what_runs_runs_on_and_what_is_cached_starts() {
+async fn fm_k_running_and_cached_images_survive_registry_outage() {
     let mut registry = Registry::new();
     registry.start();
     let (cached, missing) = (registry.push("cached", "cached"), registry.push("missing", "missing"));

@@ -57,7 +57,7 @@ pub(super) fn holding(dir: &Path, text: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn an_instance_finds_its_secrets_in_memory_and_after_a_power_cut_without_a_server() {
+async fn secrets_are_in_memory_and_survive_power_loss_offline() {
     let mut host = Host::new();
     with_tools(&host);
     host.control.knows(3, VALUE);
@@ -86,7 +86,7 @@ async fn an_instance_finds_its_secrets_in_memory_and_after_a_power_cut_without_a
 
 /// Row I2 of the failure model, on one host.
 #[tokio::test]
-async fn fm_i2_an_instance_without_its_secrets_waits_by_name_and_others_go_on() {
+async fn fm_i2_missing_secrets_block_only_the_affected_instance() {
     let mut host = Host::new();
     with_tools(&host);
     let (poor, rich) = (number(), number());

@@ -128,7 +128,7 @@ fn in_image(image: &Path, name: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_taken_between_the_commands_of_the_app_and_the_second_always_runs() {
+async fn snapshot_runs_between_hooks_and_post_hook_always_runs() {
     let (mut host, a) = host_with_writer().await;
     let before = sh("cd /data; echo before >> notes; while [ -e hold ]; do sleep 0.01; done; \
                      if [ -e refuse ]; then seq 5000; echo not now; exit 3; fi; echo flushed >> notes");
@@ -243,7 +243,7 @@ async fn a_backup_is_verified_in_a_container_of_the_app_and_restored() {
 }
 
 #[tokio::test]
-async fn a_damaged_backup_loses_its_proof_and_an_unreachable_one_does_not() {
+async fn corrupt_backup_loses_verification_unreachable_keeps_it() {
     let (host, _) = host_with_writer().await;
     let repository = host.set_store("store", PASSWORD);
     std::fs::write(host.in_volume("table"), noise(1 << 20)).expect("written");
@@ -299,7 +299,7 @@ async fn a_damaged_backup_loses_its_proof_and_an_unreachable_one_does_not() {
 }
 
 #[tokio::test]
-async fn jobs_that_a_crash_interrupts_run_again_and_snapshots_do_not_wait_for_them() {
+async fn interrupted_jobs_rerun_without_blocking_snapshots() {
     let (mut host, _) = host_with_writer().await;
     host.set_store("store", PASSWORD);
     std::fs::write(host.in_volume("table"), noise(4 << 20)).expect("written");

@@ -122,7 +122,7 @@ pub(super) async fn host_with_writer() -> (Host, Planned) {
 }
 
 #[tokio::test]
-async fn a_new_release_is_prepared_beside_the_old_one_and_starts_after_its_end() {
+async fn new_release_prepares_early_and_starts_after_old_stops() {
     let (host, a) = host_with_writer().await;
     let b = writer("b", 2);
     host.plan_volume(&[&a, &b], |plan| plan.origin = None);
@@ -147,7 +147,7 @@ async fn a_new_release_is_prepared_beside_the_old_one_and_starts_after_its_end()
 }
 
 #[tokio::test]
-async fn there_is_one_writer_whatever_the_plan_says_and_across_a_restart_of_the_agent() {
+async fn single_writer_holds_across_plans_and_agent_restart() {
     let (mut host, a) = host_with_writer().await;
     std::fs::write(host.in_volume("hold"), "").expect("written");
     let (b, pid) = (writer("b", 1), host.pid(a.0));
@@ -189,8 +189,7 @@ async fn waiting_instances_do_not_keep_others_from_starting() {
 }
 
 #[tokio::test]
-async fn fm_a2_an_instance_with_a_volume_is_adopted_and_returns_after_a_crash_and_a_power_cut_without_a_server()
- {
+async fn fm_a2_volume_instance_survives_crash_and_power_loss() {
     let (mut host, a) = host_with_writer().await;
     host.wait_report("ready", |report| report.condition == Condition::Ready).await;
     let pid = host.pid(a.0);
@@ -259,7 +258,7 @@ async fn a_volume_grows_in_use_or_at_the_next_hand_over() {
 }
 
 #[tokio::test]
-async fn a_fenced_volume_is_never_written_again_and_only_a_deletion_removes_it() {
+async fn fenced_volume_is_never_written_and_kept_until_deleted() {
     let (mut host, a) = host_with_writer().await;
     host.plan_volume(&[&a], |plan| plan.desired = DesiredVolume::Fenced);
     assert!(host.wait_waiting(a.0, Reason::VolumeUnavailable).await.contains("replaced by a restore"));
@@ -288,7 +287,7 @@ async fn a_fenced_volume_is_never_written_again_and_only_a_deletion_removes_it()
 }
 
 #[tokio::test]
-async fn a_volume_that_does_not_fit_says_so() {
+async fn reports_volume_that_does_not_fit() {
     let (mut host, a) = (Host::new(), writer("a", 1));
     host.small_disk = Some(Small::mount(host.paths().pool));
     host.start_agent().await;
@@ -300,7 +299,7 @@ async fn a_volume_that_does_not_fit_says_so() {
 }
 
 #[tokio::test]
-async fn fm_j2_a_missing_volume_is_not_made_again_and_a_damaged_one_is_not_mounted() {
+async fn fm_j2_missing_or_corrupt_volume_is_not_created_or_mounted() {
     let (mut host, a) = host_with_writer().await;
     std::fs::File::open(host.in_volume("log")).and_then(|log| log.sync_all()).expect("synced");
     host.cut_power_with_pool(a.0).await;
@@ -332,7 +331,7 @@ async fn fm_j2_a_missing_volume_is_not_made_again_and_a_damaged_one_is_not_mount
 }
 
 #[tokio::test]
-async fn fm_j2_an_error_of_the_file_system_stops_the_instance_for_good() {
+async fn fm_j2_filesystem_error_stops_instance_permanently() {
     let (mut host, a) = host_with_writer().await;
     let pid = host.pid(a.0);
     let device = std::fs::metadata(host.in_volume("")).expect("mounted").dev();

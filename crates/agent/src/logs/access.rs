@@ -17,7 +17,7 @@ use tokio::{
 };
 
 /// How long an agent waits for the rest of a batch.
-const ACCESS_LOG_READ: DurationMs = DurationMs::from_secs(2);
+const ACCESS_LOG_READ_TIMEOUT: DurationMs = DurationMs::from_secs(2);
 
 /// Listens for edges, from the first plan that has an instance: its address names the socket.
 pub(crate) async fn receive(store: Arc<Store>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
@@ -52,7 +52,7 @@ pub(super) async fn listen(store: &Arc<Store>, network: u64) {
         let taken = async { take(store, listener.accept().await?.0).await };
         if let Err(error) = taken.await {
             tracing::warn!(%error, "a batch of access logs was not received");
-            sleep(limits::ACCESS_LOG_PAUSE.into()).await;
+            sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         }
     }
 }
@@ -63,7 +63,7 @@ async fn take(store: &Arc<Store>, mut edge: UnixStream) -> io::Result<()> {
     }
     let mut batch = String::new();
     let mut bounded = (&mut edge).take(limits::ACCESS_LOG_BATCH as u64);
-    timeout(ACCESS_LOG_READ.into(), bounded.read_to_string(&mut batch)).await??;
+    timeout(ACCESS_LOG_READ_TIMEOUT.into(), bounded.read_to_string(&mut batch)).await??;
     let store = Arc::clone(store);
     let refused = tokio::task::spawn_blocking(move || append(&store, &batch)).await?;
     edge.write_u32(refused).await

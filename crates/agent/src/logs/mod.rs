@@ -14,7 +14,7 @@ pub(crate) use deliver::{Delivery, deliver, forget_others};
 pub use deliver::{Receiver, UnknownReceiver};
 pub(crate) use store::Store;
 
-use crate::logs::deliver::LOG_LOOK;
+use crate::logs::deliver::LOG_SIZE_CHECK_INTERVAL;
 use bytes::Bytes;
 use cursor::{Cursor, Step};
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -31,13 +31,13 @@ use std::{
 use store::{Position, Writer, pause};
 
 /// The size at which an instance's log file is rotated.
-pub(crate) const LOG_FILE: ByteSize = ByteSize::from_mib(4);
+pub(crate) const LOG_ROTATE_BYTES: ByteSize = ByteSize::from_mib(4);
 /// The interval at which a host evicts logs by age and size.
-const LOGS_EVICT: DurationMs = DurationMs::from_secs(60);
+const LOG_EVICTION_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// The polling interval of a followed log.
 const LOG_POLL: DurationMs = DurationMs::from_ms(100);
 /// The minimum of an instance's newest output that its host keeps.
-pub(crate) const INSTANCE_LOG: ByteSize = ByteSize::from_mib(10);
+pub(crate) const INSTANCE_LOG_RETAINED_BYTES: ByteSize = ByteSize::from_mib(10);
 /// The size of one part of an answer.
 const PART: usize = 64 << 10;
 /// After so many reads without new text an incomplete line is sent.
@@ -121,7 +121,7 @@ pub(crate) async fn rotate(store: Arc<Store>) {
 pub(crate) async fn compress_and_evict(store: Arc<Store>) {
     let mut evicted: Option<Instant> = None;
     loop {
-        let is_due = evicted.is_none_or(|at| at.elapsed() >= Duration::from(LOGS_EVICT));
+        let is_due = evicted.is_none_or(|at| at.elapsed() >= Duration::from(LOG_EVICTION_INTERVAL));
         let store = Arc::clone(&store);
         let work = tokio::task::spawn_blocking(move || {
             store.compress();
@@ -135,7 +135,7 @@ pub(crate) async fn compress_and_evict(store: Arc<Store>) {
         if is_due {
             evicted = Some(Instant::now());
         }
-        tokio::time::sleep(LOG_LOOK.into()).await;
+        tokio::time::sleep(LOG_SIZE_CHECK_INTERVAL.into()).await;
     }
 }
 

@@ -15,14 +15,14 @@
 //! The agent writes the access log, to files of its own: the monitor does not always append, so it would overwrite the
 //! lines of another writer. And so requests do not evict what the instance has printed.
 //!
-//! Invariants: the newest [`INSTANCE_LOG`] of text can always be read, however fast an instance writes. A file
+//! Invariants: the newest [`INSTANCE_LOG_RETAINED_BYTES`] of text can always be read, however fast an instance writes. A file
 //! that the monitor may still open is never deleted: the monitor would exit, and the instance with it.
 
 use super::lines::{Joiner, Record};
-use super::{INSTANCE_LOG, LOG_FILE};
+use super::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES};
 use crate::{
     config::{AgentPaths, InstancePaths},
-    logs::deliver::LOG_LOOK,
+    logs::deliver::LOG_SIZE_CHECK_INTERVAL,
     runtime::container::Started,
 };
 use holdfast_types::{ByteSize, DurationMs, EnvId, InstanceId, Name, Timestamp, plan::InstanceSpec};
@@ -37,13 +37,13 @@ use std::{
 };
 
 /// The same while an instance prints a lot.
-const LOG_LOOK_BUSY: DurationMs = DurationMs::from_ms(25);
+const LOG_BUSY_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(25);
 /// How long the output of instances that are gone is kept.
-const LOGS_KEPT: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
+const LOG_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 /// Compressed logs of removed instances that a host keeps per environment.
 const ENV_LOGS: ByteSize = ByteSize::from_mib(64);
 /// Compressed logs of removed instances that a host keeps in total.
-const HOST_LOGS: ByteSize = ByteSize::from_mib(1024);
+const HOST_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(1024);
 /// The length of time, stream and tag before the text of each record.
 const RECORD_HEAD: u64 = 45;
 /// The message on the control pipe of the monitor that makes it open a new file.
@@ -208,7 +208,7 @@ impl Store {
     pub(crate) fn append_access(&self, id: InstanceId, records: &[u8]) -> io::Result<()> {
         let own = access_paths(self.paths.instance(id));
         let _held = self.current.lock();
-        let has_room = |log: Metadata| log.nlink() > 1 && log.len() < LOG_FILE.bytes();
+        let has_room = |log: Metadata| log.nlink() > 1 && log.len() < LOG_ROTATE_BYTES.bytes();
         if !fs::metadata(&own.log).is_ok_and(has_room) {
             if !own.logs.exists() {
                 fs::DirBuilder::new().mode(0o700).create(&own.logs)?;
@@ -230,7 +230,7 @@ impl Store {
         let own = self.paths.instance(id);
         let Ok(log) = fs::metadata(&own.log) else { return Ok(false) };
         let has_next = fs::metadata(&own.log_next).is_ok_and(|next| next.nlink() > 1);
-        let is_large = log.len() >= LOG_FILE.bytes();
+        let is_large = log.len() >= LOG_ROTATE_BYTES.bytes();
         let mut current = self.current.lock();
         let is_known = current.get(&id) == Some(&log.ino());
         if is_known && has_next && !is_large {
@@ -252,7 +252,7 @@ impl Store {
             let own = self.paths.instance(id);
             let _held = self.compression.lock();
             for own in [own.clone(), access_paths(own)] {
-                if let Err(error) = compress(&own.logs, Some(&own), INSTANCE_LOG.bytes()) {
+                if let Err(error) = compress(&own.logs, Some(&own), INSTANCE_LOG_RETAINED_BYTES.bytes()) {
                     tracing::debug!(instance = %id, %error, "its log cannot be compressed; retrying");
                 }
             }
@@ -300,8 +300,8 @@ impl Store {
             fs::remove_dir_all(&archived)?;
         }
         fs::rename(&own.logs, &archived)?;
-        compress(&archived, None, INSTANCE_LOG.bytes())?;
-        compress(&archived.join(ACCESS), None, INSTANCE_LOG.bytes())
+        compress(&archived, None, INSTANCE_LOG_RETAINED_BYTES.bytes())?;
+        compress(&archived.join(ACCESS), None, INSTANCE_LOG_RETAINED_BYTES.bytes())
     }
 
     fn archived(&self, env: EnvId, id: InstanceId) -> PathBuf {
@@ -397,7 +397,7 @@ struct ArchivedLog {
 /// largest logs. So an instance that writes a lot does not evict the logs of other environments.
 fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
     logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
-    let oldest = now.minus(LOGS_KEPT);
+    let oldest = now.minus(LOG_RETENTION);
     let (mut envs, mut surplus) = (BTreeMap::<String, Vec<ArchivedLog>>::new(), Vec::new());
     for log in logs {
         if log.ended < oldest {
@@ -414,7 +414,7 @@ fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBu
         else {
             return surplus;
         };
-        if total <= HOST_LOGS.bytes() / share && size <= ENV_LOGS.bytes() / share {
+        if total <= HOST_LOG_ARCHIVE_BYTES.bytes() / share && size <= ENV_LOGS.bytes() / share {
             return surplus;
         }
         surplus.extend(largest.pop().map(|log| log.path));
@@ -595,5 +595,5 @@ fn compress_file(dir: &Path, part: &Part, found: &Metadata) -> io::Result<u64> {
 
 /// How long to wait before the next rotation.
 pub(crate) fn pause(is_busy: bool) -> DurationMs {
-    if is_busy { LOG_LOOK_BUSY } else { LOG_LOOK }
+    if is_busy { LOG_BUSY_CHECK_INTERVAL } else { LOG_SIZE_CHECK_INTERVAL }
 }

@@ -123,7 +123,7 @@ async fn records_are_filtered_by_run_time_and_stream() {
 }
 
 #[tokio::test]
-async fn following_continues_across_files_until_a_removed_instance_is_read_to_its_end() {
+async fn follow_spans_files_and_drains_removed_instance() {
     let dir = tempfile::tempdir().expect("a directory");
     let (store, own) = store(dir.path());
     store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
@@ -228,7 +228,7 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
     let only = |stream| LogSelect { stream: Some(stream), ..select() };
     assert_eq!(chosen(&store, only(LogStream::Access)).await, "[access] a\n[access] b\n");
     // Five files.
-    let large = "x".repeat(LOG_FILE.bytes() as usize / 128);
+    let large = "x".repeat(LOG_ROTATE_BYTES.bytes() as usize / 128);
     (0..5 * 128).for_each(|_| request("04.0", &large));
     request("05.0", "last");
     store.archive(ID, Timestamp::ZERO).expect("archived");

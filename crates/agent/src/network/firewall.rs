@@ -12,9 +12,9 @@
 //! reasons are in docs/decisions/0035-firewall.md and docs/decisions/0050-network-of-instances.md.
 
 use super::{
+    cross_host_rules::{OVERLAY, RemoteAccess, declare},
     forwarding::Family,
     ipam::{AddressPool, GROUPS},
-    remote::{OVERLAY, RemoteAccess, declare},
     veth,
 };
 use crate::{
@@ -410,7 +410,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_known_by_its_address() {
+    fn parses_server_socket_address_from_url() {
         let known = |url: &str| socket_of(url).map(|to| to.to_string());
         assert_eq!(known("https://192.0.2.7:7070#ab12").as_deref(), Some("192.0.2.7:7070"));
         assert_eq!(known("https://[2001:db8::1]:7070/").as_deref(), Some("[2001:db8::1]:7070"));

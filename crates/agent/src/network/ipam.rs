@@ -7,7 +7,7 @@
 //! This also assigns the interface groups of environments (`firewall.rs`). Their numbers are derived from the range: ranges
 //! do not overlap, so the groups of agents on the same machine are different.
 
-use super::remote::OVERLAY;
+use super::cross_host_rules::OVERLAY;
 use crate::{
     config::AgentPaths,
     host::preflight::Tools,
@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_taken_that_the_host_has_no_other_use_for() {
+    fn chooses_range_unused_by_host() {
         let usual =
             [route("default", "eth0", ""), route("10.128.0.0/9", "vpn", ""), route("0.0.0.0/1", "vpn", "")];
         let (range, trouble) = ask(&usual).choose().expect("there is one");
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_the_host_uses_is_refused_with_the_way_on_and_what_serves_goes_on() {
+    fn conflicting_range_is_rejected_and_current_range_kept() {
         let routes = [route("10.200.4.0/24", "eth0", "")];
         let named = RangeRequest { configured: Some(net("10.200.0.0/20")), ..ask(&routes) };
         let refused = named.choose().expect_err("it is taken").to_string();
@@ -563,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn connected_instances_keep_their_range_and_a_network_that_comes_later_is_told() {
+    fn range_in_use_is_kept_and_later_conflict_reported() {
         let had = net("10.130.0.0/20");
         let own = [route("10.130.0.1", "lo", "local"), route("10.130.0.2", "hf0123", "")];
         let serving = RangeRequest { stored: Some(had), is_in_use: true, has_instances: true, ..ask(&own) };
@@ -580,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn the_overlay_takes_no_network_from_its_host() {
+    fn overlay_does_not_overlap_host_networks() {
         let routes = [
             route("10.64.5.0/24", "eth0", ""),
             route("10.64.0.0/22", "hfw1", ""),
@@ -607,7 +607,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_instances_have_an_address_and_no_two_environments_a_group() {
+    fn instance_addresses_and_environment_groups_are_unique() {
         let all = addresses("10.200.0.0/28");
         let (id, env) = (InstanceId::from_u128, EnvId::from_u128);
         let given: Vec<Endpoint> =

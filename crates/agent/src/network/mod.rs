@@ -1,11 +1,11 @@
 //! The network of instances: interfaces and addresses, the firewall, and the relay for IPv4-only apps.
 
+mod cross_host_rules;
 pub(crate) mod firewall;
 mod forwarding;
 pub(crate) mod ipam;
 pub(crate) mod outbound_check;
 pub(crate) mod relay;
-mod remote;
 pub(crate) mod veth;
 
 use crate::{
@@ -13,11 +13,11 @@ use crate::{
     host::preflight::Tools,
     process::command::ToolError,
 };
+use cross_host_rules::RemoteAccess;
 use firewall::{Access, Firewall};
 use holdfast_types::{EnvId, InstanceId, network::Remote, plan::NodePlan};
 use ipam::{AddressPool, Endpoint, RangeError};
 use parking_lot::Mutex;
-use remote::RemoteAccess;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv6Addr,

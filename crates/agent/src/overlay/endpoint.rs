@@ -2,7 +2,7 @@
 //! nothing.
 
 use super::OVERLAY_RETRY;
-use crate::overlay::links::OVERLAY_MTU_MIN;
+use crate::overlay::link_health::OVERLAY_MTU_MIN;
 use holdfast_types::{limits, overlay::OverlayPlan};
 use rustix::net::sockopt;
 use sha2::{Digest as _, Sha256};

@@ -11,7 +11,7 @@
 
 mod endpoint;
 mod keys;
-mod links;
+mod link_health;
 mod ping;
 mod routes;
 mod tun;
@@ -124,7 +124,7 @@ async fn store(path: PathBuf, bytes: Vec<u8>) -> io::Result<()> {
 /// The delay after a failed request. A server that refuses is asked less often than one that is restarting.
 fn retry_delay(error: &ClientError) -> Duration {
     match error {
-        ClientError::Problem(_) => limits::OVERLAY_CHECK.into(),
+        ClientError::Problem(_) => limits::OVERLAY_CHECK_INTERVAL.into(),
         _ => OVERLAY_RETRY.into(),
     }
 }
@@ -152,10 +152,10 @@ async fn follow(
                         tracing::warn!(%error, "cannot store the overlay plan; keeping the old one")
                     }
                 }
-                limits::OVERLAY_CHECK.into()
+                limits::OVERLAY_CHECK_INTERVAL.into()
             }
             // From a server that is behind, or of another log.
-            Ok(Some(_)) => limits::OVERLAY_CHECK.into(),
+            Ok(Some(_)) => limits::OVERLAY_CHECK_INTERVAL.into(),
             Err(error) => retry_delay(&error),
         };
         tokio::time::sleep(delay).await;
@@ -177,7 +177,7 @@ async fn maintain(
             continue;
         };
         tunnel.reconcile(&plan, &client.servers()).await;
-        let next_check = Instant::now() + limits::OVERLAY_CHECK.into();
+        let next_check = Instant::now() + limits::OVERLAY_CHECK_INTERVAL.into();
         loop {
             reports.send_replace(tunnel.report(&plan));
             let silent = tunnel.silent_hosts(&plan);

@@ -1,6 +1,6 @@
 //! ICMPv6 echo through the tunnel. The peer's kernel answers, so a link can be measured while its agent restarts.
 
-use crate::overlay::links::OVERLAY_MTU_MIN;
+use crate::overlay::link_health::OVERLAY_MTU_MIN;
 use holdfast_types::limits;
 use rustix::net::sockopt::{self, Ipv6PathMtuDiscovery};
 use socket2::{Domain, Protocol, Socket, Type};

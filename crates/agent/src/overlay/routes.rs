@@ -5,7 +5,7 @@
 //! instances may still send to a removed node.
 
 use super::wireguard::ip;
-use crate::{overlay::links::OVERLAY_MTU_MIN, process::command::ToolError};
+use crate::{overlay::link_health::OVERLAY_MTU_MIN, process::command::ToolError};
 use holdfast_types::plan::NodeRole;
 use serde::Deserialize;
 use std::{

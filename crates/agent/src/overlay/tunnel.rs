@@ -3,7 +3,7 @@
 use super::{
     OverlayConfig, endpoint,
     keys::Keys,
-    links::LinkState,
+    link_health::LinkState,
     ping::{Pinger, SMALL},
     routes::{self, Routes},
     wireguard::{self, Device},
@@ -28,7 +28,7 @@ use std::{
 use tokio::time::Instant;
 
 /// The length of a round of probes, and the timeout of a probe.
-const OVERLAY_PROBE: DurationMs = DurationMs::from_secs(1);
+const OVERLAY_PROBE_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// Peers that are probed in one round. More peers take turns.
 const OVERLAY_PROBED_PEERS: usize = 32;
 /// Internal names avoid a host after this many lost probes in a row.
@@ -199,10 +199,10 @@ impl Tunnel {
     /// Runs one round of probes. Returns whether the tunnel should be reconciled now.
     pub(super) async fn probe(&mut self, plan: &OverlayPlan) -> bool {
         if self.links.is_empty() {
-            tokio::time::sleep(limits::OVERLAY_CHECK.into()).await;
+            tokio::time::sleep(limits::OVERLAY_CHECK_INTERVAL.into()).await;
             return true;
         }
-        let round = Duration::from(OVERLAY_PROBE);
+        let round = Duration::from(OVERLAY_PROBE_INTERVAL);
         let end = Instant::now() + round;
         let count = self.links.len().min(OVERLAY_PROBED_PEERS);
         let ids: Vec<NodeId> = self.links.keys().cycle().skip(self.turn).take(count).copied().collect();

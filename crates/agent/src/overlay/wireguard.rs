@@ -25,7 +25,7 @@ use tokio::{process::Child, time::Instant};
 /// The persistent keepalive of every peer. NAT gateways forget idle UDP flows after 30 s.
 const OVERLAY_KEEPALIVE: DurationMs = DurationMs::from_secs(15);
 /// How long `wireguard-go` may take to start.
-const OVERLAY_START: DurationMs = DurationMs::from_secs(10);
+const OVERLAY_START_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 
 fn find(tool: &'static str, package: &'static str) -> Result<PathBuf, ToolError> {
     preflight::find(tool, package).map_err(|error| ToolError::new("overlay", &error))
@@ -80,7 +80,7 @@ async fn start(name: &str, log: &Path, device: Option<File>) -> Result<Child, To
         .stderr(Stdio::null())
         .spawn()
         .map_err(|error| failed(&error))?;
-    let deadline = Instant::now() + OVERLAY_START.into();
+    let deadline = Instant::now() + OVERLAY_START_TIMEOUT.into();
     while !(veth::exists(name) && wg(&["show", name, "listen-port"], "").await.is_ok()) {
         if !matches!(child.try_wait(), Ok(None)) || Instant::now() > deadline {
             let _ended_already = child.kill().await;

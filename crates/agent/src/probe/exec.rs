@@ -2,7 +2,7 @@
 //!
 //! `runc exec` starts it in a new process group, which is killed as a whole after the timeout.
 
-use crate::process::command::AGENT_TOOL;
+use crate::process::command::AGENT_COMMAND_TIMEOUT;
 use holdfast_types::{DurationMs, limits};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -24,7 +24,7 @@ use tokio::{
 /// `exec` probes that an agent runs at once; the others wait their turn.
 const PROBE_EXECS: usize = 8;
 /// How long the runtime may take around an `exec` probe, besides the probe's own bound.
-const PROBE_EXEC_START: DurationMs = DurationMs::from_secs(5);
+const PROBE_EXEC_OVERHEAD_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// Between checks whether the runtime has started the program.
 const START_CHECK: Duration = Duration::from_millis(5);
 /// How long to wait for the end of the output after the program has ended.
@@ -45,7 +45,7 @@ enum Keep {
 /// The program could not be started, has failed, or did not end in time. The message has the start of its output.
 pub(crate) async fn run(runtime: Command, pid_file: &Path, limit: Duration) -> Result<(), String> {
     let _slot = SLOTS.acquire().await.expect("the semaphore is never closed");
-    supervise("the probe", runtime, pid_file, (PROBE_EXEC_START, limit), Keep::Start).await
+    supervise("the probe", runtime, pid_file, (PROBE_EXEC_OVERHEAD_TIMEOUT, limit), Keep::Start).await
 }
 
 /// The same for another command, called `name` in errors. These have the end of its output, where the cause usually is.
@@ -55,7 +55,7 @@ pub(crate) async fn run_command(
     pid_file: &Path,
     limit: DurationMs,
 ) -> Result<(), String> {
-    supervise(name, runtime, pid_file, (AGENT_TOOL, limit.into()), Keep::End).await
+    supervise(name, runtime, pid_file, (AGENT_COMMAND_TIMEOUT, limit.into()), Keep::End).await
 }
 
 async fn supervise(

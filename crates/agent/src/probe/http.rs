@@ -9,9 +9,9 @@ use tokio::{
 };
 
 /// How long an agent drains a probe response after evaluating it, so that the app sees no broken connection.
-pub(super) const PROBE_REST: DurationMs = DurationMs::from_secs(1);
+pub(super) const PROBE_DRAIN_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 /// The head of an answer to a probe.
-pub(super) const PROBE_HEAD: usize = 8 << 10;
+pub(super) const PROBE_RESPONSE_HEAD_BYTES: usize = 8 << 10;
 
 /// The request and the expected status.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ where
     if code.is_some_and(|code| request.expected.contains(code)) {
         // Reads the rest of the answer, because some apps log an error if they cannot send it.
         let rest = async move { while matches!(stream.read(&mut [0; 4096]).await, Ok(1..)) {} };
-        tokio::spawn(timeout(Duration::from(PROBE_REST), rest));
+        tokio::spawn(timeout(Duration::from(PROBE_DRAIN_TIMEOUT), rest));
         return Ok(());
     }
     let more = async { while matches!(read(&mut stream, &mut answer).await, Ok(true)) {} };
@@ -86,7 +86,7 @@ where
             std::future::poll_fn(|context| std::pin::Pin::new(&mut body).poll_frame(context)).await
         {}
     };
-    tokio::spawn(timeout(Duration::from(PROBE_REST), rest));
+    tokio::spawn(timeout(Duration::from(PROBE_DRAIN_TIMEOUT), rest));
     match head.status.as_u16() {
         code if request.expected.contains(code) => Ok(()),
         code if head.headers.contains_key("grpc-status") => Err(format!("GET {path}: status {code}; {GRPC}")),
@@ -104,7 +104,7 @@ async fn read(stream: &mut (impl AsyncRead + Unpin), answer: &mut Vec<u8>) -> st
     let mut chunk = [0; 1024];
     let count = stream.read(&mut chunk).await?;
     answer.extend_from_slice(&chunk[..count]);
-    Ok(count > 0 && answer.len() < PROBE_HEAD)
+    Ok(count > 0 && answer.len() < PROBE_RESPONSE_HEAD_BYTES)
 }
 
 impl Request<'_> {
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_names_its_host_once_and_carries_declared_headers() {
+    async fn request_has_one_host_header_and_declared_headers() {
         let headers: BTreeMap<String, String> =
             [("user-agent".to_owned(), "me".to_owned()), ("X-Key".into(), "1".into())].into();
         let request = Request { host: "shop.test", headers: &headers, ..plain() };
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_says_what_to_set() {
+    async fn probe_rejection_suggests_setting() {
         let unknown_host = b"HTTP/1.1 400 Bad Request\r\n\r\n<!doctype html>";
         let error = exchange(unknown_host, plain()).await.0.expect_err("400");
         assert!(error.contains("[fd00::1]:80") && error.contains("set health.host"), "{error}");
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_http2_server_is_asked_in_http2() {
+    async fn probes_http2_server_over_http2() {
         let ask = async |path| {
             let (near, far) = duplex(64 << 10);
             let service = hyper::service::service_fn(|request: hyper::Request<_>| {

@@ -25,7 +25,7 @@ pub(crate) use ports::Own;
 pub(crate) use prober::Prober;
 
 use crate::runtime::exit_reason::Exit;
-use crate::{dns::PROBE_FIRST, network::relay::PROBE_LISTENS};
+use crate::{dns::PROBE_STARTUP_INTERVAL, network::relay::PROBE_LISTEN_RECHECK_INTERVAL};
 use holdfast_types::{
     DurationMs,
     manifest::{Health, HealthKind},
@@ -35,9 +35,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval of `exec` probes of an instance that has not answered yet: each costs some 30 ms of processor time.
-const PROBE_EXEC_FIRST: DurationMs = DurationMs::from_ms(500);
+const PROBE_EXEC_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// After this long an agent reports why an instance is not ready yet; then after twice as long, and so on.
-const PROBE_LATE: DurationMs = DurationMs::from_secs(2);
+const PROBE_NOT_READY_REPORT_DELAY: DurationMs = DurationMs::from_secs(2);
 /// Probes that fail in a row before an instance counts as not ready.
 const PROBE_FAILURES: u32 = 3;
 
@@ -86,12 +86,12 @@ impl HealthTracker {
         let state = if was_ready {
             State::Ready { failures: 0 }
         } else {
-            let report_after = PROBE_LATE.into();
+            let report_after = PROBE_NOT_READY_REPORT_DELAY.into();
             State::Waiting { since: now, report_after, reported: String::new() }
         };
         let is_exec = health.is_some_and(|health| health.kind == HealthKind::Exec);
-        let first = if is_exec { PROBE_EXEC_FIRST } else { PROBE_FIRST };
-        let interval = health.map_or(PROBE_LISTENS, |health| health.interval);
+        let first = if is_exec { PROBE_EXEC_STARTUP_INTERVAL } else { PROBE_STARTUP_INTERVAL };
+        let interval = health.map_or(PROBE_LISTEN_RECHECK_INTERVAL, |health| health.interval);
         let grace = health.map(|health| health.grace.into());
         Self { state, first: first.into(), interval: interval.into(), grace }
     }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_is_ready_at_the_first_answer_and_unready_after_three_misses() {
+    fn ready_after_one_success_unready_after_three_failures() {
         let start = Instant::now();
         let mut tracker = HealthTracker::new(Some(&health()), false, start);
         assert_eq!(tracker.record(bad(), start), Verdict::Same);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_without_probe_is_not_stopped_but_reported_when_late() {
+    fn late_instance_without_probe_is_reported_not_stopped() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let mut tracker = HealthTracker::new(None, false, start);

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_read_as_the_kernel_prints_them() {
+    fn parses_kernel_address_format() {
         assert_eq!(address("0100007F"), Some("127.0.0.1".parse().expect("an address")));
         let mapped = address("0000000000000000FFFF00000100007F").expect("an address");
         assert_eq!(mapped.to_canonical(), "127.0.0.1".parse::<IpAddr>().expect("an address"));

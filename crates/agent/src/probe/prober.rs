@@ -1,7 +1,7 @@
 //! Probes a running instance and reports changes of its health.
 
 use super::{
-    HealthTracker, PROBE_LATE, Verdict, exec,
+    HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict, exec,
     http::{self, Request},
     namespace::Namespace,
     ports::{Own, Ports},
@@ -31,11 +31,11 @@ use tokio::{
 };
 
 /// The interval for rechecking a port that did not speak its route's protocol.
-const ROUTE_CHECK: DurationMs = DurationMs::from_secs(60);
+const ROUTE_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// That time doubles, up to this.
-const ROUTE_CHECK_MOST: DurationMs = DurationMs::from_secs(3600);
+const ROUTE_CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_secs(3600);
 /// The minimum interval for checking whether a new instance listens. It grows with the startup time.
-const PROBE_LOOK: DurationMs = DurationMs::from_ms(5);
+const PROBE_LISTEN_MIN_INTERVAL: DurationMs = DurationMs::from_ms(5);
 
 /// The prober of one run of an instance.
 pub(crate) struct Prober<'a> {
@@ -113,10 +113,10 @@ impl<'a> Prober<'a> {
                 .extend(http.map(|(host, version)| (host.as_str(), port, routed, Protocol::Http(*version))));
         }
         // The app may not have opened a port yet at the first check. Later ones get rare: the app may log each.
-        let pauses = std::iter::successors(Some(ROUTE_CHECK.into()), |pause: &Duration| {
-            Some((*pause * 2).min(ROUTE_CHECK_MOST.into()))
+        let pauses = std::iter::successors(Some(ROUTE_CHECK_INTERVAL.into()), |pause: &Duration| {
+            Some((*pause * 2).min(ROUTE_CHECK_INTERVAL_MAX.into()))
         });
-        for (round, pause) in std::iter::once(PROBE_LATE.into()).chain(pauses).enumerate() {
+        for (round, pause) in std::iter::once(PROBE_NOT_READY_REPORT_DELAY.into()).chain(pauses).enumerate() {
             let mut notes = Vec::new();
             for route @ (host, port, routed, needed) in std::mem::take(&mut unproven) {
                 let tried = needed.candidates(port);
@@ -213,7 +213,7 @@ impl<'a> Prober<'a> {
             if is_open() {
                 return sleep_until(until).await;
             }
-            let pause = (self.started.elapsed() / 100).max(PROBE_LOOK.into());
+            let pause = (self.started.elapsed() / 100).max(PROBE_LISTEN_MIN_INTERVAL.into());
             sleep_until(until.min(Instant::now() + pause)).await;
             if is_open() {
                 return;

@@ -1,6 +1,6 @@
 //! Finds out whether a port speaks what a route needs. Any answer in that protocol is enough.
 
-use crate::{probe::http::PROBE_HEAD, probe::http::PROBE_REST};
+use crate::{probe::http::PROBE_DRAIN_TIMEOUT, probe::http::PROBE_RESPONSE_HEAD_BYTES};
 use holdfast_types::manifest::HttpVersion;
 use std::fmt;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -64,8 +64,8 @@ pub(crate) async fn speaks_http(
         HttpVersion::Http2 => first[3..] == [4, 0, 0, 0, 0, 0] && stream.write_all(GOODBYE).await.is_ok(),
     };
     // Some apps log an error if they cannot send the rest.
-    let (mut rest, mut stream) = (Vec::new(), stream.take(PROBE_HEAD as u64));
-    let _ = tokio::time::timeout(PROBE_REST.into(), stream.read_to_end(&mut rest)).await;
+    let (mut rest, mut stream) = (Vec::new(), stream.take(PROBE_RESPONSE_HEAD_BYTES as u64));
+    let _ = tokio::time::timeout(PROBE_DRAIN_TIMEOUT.into(), stream.read_to_end(&mut rest)).await;
     Ok(speaks && !(rest.starts_with(b"400") && super::http::names_tls(&String::from_utf8_lossy(&rest))))
 }
 
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_counts_only_in_its_own_protocol() {
+    async fn response_must_match_probe_protocol() {
         let to_tls = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
         let answers: [(&[u8], _); 6] = [
             (b"HTTP/1.1 400 Bad Request\r\n\r\nunknown host", [true, false]),

@@ -5,7 +5,7 @@ use std::{ffi::OsStr, fmt::Display, path::Path, process::Output, process::Stdio,
 use tokio::{io::AsyncWriteExt, process::Command};
 
 /// One call of the container runtime or of a network tool by an agent.
-pub(crate) const AGENT_TOOL: DurationMs = DurationMs::from_secs(30);
+pub(crate) const AGENT_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 
 /// A program, or another step of preparing an instance, failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +46,7 @@ fn checked(tool: &str, output: std::io::Result<Output>) -> Result<String, ToolEr
 /// Runs a program with this input and returns its output.
 ///
 /// # Errors
-/// It could not be started, failed, or was killed after [`AGENT_TOOL`].
+/// It could not be started, failed, or was killed after [`AGENT_COMMAND_TIMEOUT`].
 pub(crate) async fn run<S: AsRef<OsStr>>(
     program: &Path,
     args: &[S],
@@ -63,9 +63,9 @@ pub(crate) async fn run<S: AsRef<OsStr>>(
         drop(stdin);
         child.wait_with_output().await
     };
-    match tokio::time::timeout(Duration::from(AGENT_TOOL), work).await {
+    match tokio::time::timeout(Duration::from(AGENT_COMMAND_TIMEOUT), work).await {
         Ok(output) => checked(&tool, output),
-        Err(_) => Err(ToolError::new(&tool, &format!("took longer than {}", AGENT_TOOL))),
+        Err(_) => Err(ToolError::new(&tool, &format!("took longer than {}", AGENT_COMMAND_TIMEOUT))),
     }
 }
 

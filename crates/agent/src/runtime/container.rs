@@ -4,12 +4,11 @@
 //! left of the previous run.
 
 use super::{
-    bind::{self, Access, Bind},
+    bind_mounts::{self, Access, Bind},
     cgroup::Cgroups,
     exit_reason::{self, Exit, Run},
-    known_servers,
     monitor::{self, CreateError, Process},
-    orphans, program_check, rootfs,
+    orphans, program_check, rootfs, server_hints,
     spec::{self, SpecInput},
     user,
 };
@@ -24,7 +23,7 @@ use crate::{
         ipam::{Endpoint, RangeError},
         veth,
     },
-    process::command::AGENT_TOOL,
+    process::command::AGENT_COMMAND_TIMEOUT,
     process::{
         command::{self, ToolError, detail},
         detached,
@@ -335,7 +334,7 @@ impl Containers {
             .map_err(|error| StartError::io("its root", &error))?;
         let identity = user::resolve(&own.root, &image.config.user)
             .map_err(|error| StartError::new(Reason::ImageInvalid, &error))?;
-        let volumes = bind::prepare(volumes, access, &own.root, &identity)?;
+        let volumes = bind_mounts::prepare(volumes, access, &own.root, &identity)?;
         let input = SpecInput {
             id,
             spec,
@@ -483,7 +482,7 @@ impl Containers {
         let signal = spec
             .stop_signal
             .or_else(|| stop_signal?.parse().ok())
-            .or_else(|| known_servers::stop_signal(known?))
+            .or_else(|| server_hints::stop_signal(known?))
             .unwrap_or(StopSignal::TERM);
         Stop { signal, grace: spec.stop_grace, programs }
     }
@@ -564,7 +563,7 @@ pub(super) async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let _ = tokio::time::timeout(AGENT_TOOL.into(), kill).await;
+    let _ = tokio::time::timeout(AGENT_COMMAND_TIMEOUT.into(), kill).await;
 }
 
 fn secrets_failed(error: &io::Error) -> StartError {

@@ -1,6 +1,6 @@
 //! Why an instance ended, with advice for users.
 
-use super::known_servers;
+use super::server_hints;
 use holdfast_types::{
     DurationMs, StopSignal, limits,
     plan::{InstanceSpec, Reason},
@@ -61,7 +61,7 @@ fn in_background(survivors: &[String]) -> String {
     let mut names: Vec<&str> = survivors.iter().map(String::as_str).collect();
     names.sort_unstable();
     names.dedup();
-    let how = match known_servers::foreground(names.iter().copied()) {
+    let how = match server_hints::foreground(names.iter().copied()) {
         Some(how) => format!(": {how}"),
         None => String::new(),
     };
@@ -83,7 +83,7 @@ pub(crate) fn replaces(entrypoint: &[String]) -> Option<String> {
 
 /// The message about an instance that did not stop in time.
 pub(crate) fn killed_after_grace(programs: &[String], signal: StopSignal, grace: DurationMs) -> String {
-    let hint = known_servers::slow_stop(programs)
+    let hint = server_hints::slow_stop(programs)
         .unwrap_or("set stop_signal to one that ends it, or a longer stop_grace");
     format!("still ran {grace} after {signal} and was killed: {hint}")
 }

@@ -6,11 +6,10 @@
 //!  cgroup ────────────┘
 //! ```
 
-pub(crate) mod bind;
+pub(crate) mod bind_mounts;
 pub(crate) mod cgroup;
 pub(crate) mod container;
 pub(crate) mod exit_reason;
-mod known_servers;
 pub(crate) mod monitor;
 pub(crate) mod one_off;
 mod orphans;
@@ -18,5 +17,6 @@ mod program_check;
 pub(crate) mod rootfs;
 pub(crate) mod scratch;
 mod seccomp;
+mod server_hints;
 mod spec;
 pub(crate) mod user;

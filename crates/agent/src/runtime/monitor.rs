@@ -13,7 +13,7 @@ use super::orphans::Survivors;
 use crate::{
     config::{AgentPaths, InstancePaths},
     host::preflight::Tools,
-    process::command::AGENT_TOOL,
+    process::command::AGENT_COMMAND_TIMEOUT,
     process::{command::detail, detached},
 };
 use holdfast_types::{ByteSize, DurationMs};
@@ -32,9 +32,9 @@ use tokio::{
 };
 
 /// The size at which the monitor rotates a log file without being told by an agent.
-const LOG_FILE_MOST: ByteSize = ByteSize::from_mib(256);
+const LOG_FORCE_ROTATE_BYTES: ByteSize = ByteSize::from_mib(256);
 /// How long after its start an instance is watched for daemonizing.
-pub(super) const BACKGROUND_WATCH: DurationMs = DurationMs::from_secs(30);
+pub(super) const DAEMONIZE_DETECTION_WINDOW: DurationMs = DurationMs::from_secs(30);
 
 /// The runtime did not create the instance.
 #[derive(Debug, thiserror::Error)]
@@ -75,8 +75,8 @@ pub(crate) async fn create(tools: &Tools, paths: &AgentPaths, id: InstanceId) ->
         }
         io::Result::Ok(())
     };
-    match tokio::time::timeout(Duration::from(AGENT_TOOL), read).await {
-        Err(_) => return Err(CreateError::Monitor(format!("no answer within {}", AGENT_TOOL))),
+    match tokio::time::timeout(Duration::from(AGENT_COMMAND_TIMEOUT), read).await {
+        Err(_) => return Err(CreateError::Monitor(format!("no answer within {}", AGENT_COMMAND_TIMEOUT))),
         Ok(Err(error)) => return Err(broken(error)),
         Ok(Ok(())) => {}
     }
@@ -99,7 +99,7 @@ fn spawn(
     let own = paths.instance(id);
     let bundle = &own.bundle;
     let name = id.to_string();
-    let max_size = LOG_FILE_MOST.bytes().to_string();
+    let max_size = LOG_FORCE_ROTATE_BYTES.bytes().to_string();
     let number = pipe.as_raw_fd();
     let mut command = detached::command(&tools.conmon);
     command
@@ -174,7 +174,7 @@ impl Process {
 
     /// Whether it was started recently. Then its configuration may be the reason if it ends.
     pub(crate) fn is_young(&self) -> bool {
-        self.started.is_some_and(|start| start.elapsed() < Duration::from(BACKGROUND_WATCH))
+        self.started.is_some_and(|start| start.elapsed() < Duration::from(DAEMONIZE_DETECTION_WINDOW))
     }
 
     /// The names of processes that still ran when it ended, if that was shortly after its start.

@@ -5,7 +5,7 @@
 //! behind, the next one removes.
 
 use super::{
-    bind::Bind,
+    bind_mounts::Bind,
     cgroup::Cgroups,
     container::{self, Containers},
     program_check, rootfs,

@@ -5,7 +5,7 @@
 //! process 1 is stopped for a moment when it exits (`PTRACE_O_TRACEEXIT` of `ptrace(2)`), but only shortly after its start.
 //! If tracing is not permitted, this information is missing. If the agent ends, the kernel detaches the process.
 
-use crate::runtime::monitor::BACKGROUND_WATCH;
+use crate::runtime::monitor::DAEMONIZE_DETECTION_WINDOW;
 use std::{
     io,
     sync::{Arc, OnceLock},
@@ -59,9 +59,9 @@ fn call(request: libc::c_uint, pid: i32, data: i32) -> io::Result<()> {
     }
 }
 
-/// Calls `on_exit` while the process exits, if that happens within [`BACKGROUND_WATCH`].
+/// Calls `on_exit` while the process exits, if that happens within [`DAEMONIZE_DETECTION_WINDOW`].
 fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
-    let until = Instant::now() + Duration::from(BACKGROUND_WATCH);
+    let until = Instant::now() + Duration::from(DAEMONIZE_DETECTION_WINDOW);
     let mut is_interrupted = false;
     loop {
         let mut status = 0;

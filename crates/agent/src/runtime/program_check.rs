@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_found_as_the_runtime_finds_it() {
+    fn program_lookup_matches_runtime() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
         put(root, "usr/bin/tool", 0o755, b"#!/usr/bin/tool\n");

@@ -10,7 +10,7 @@ use std::{
 /// Files scanned to measure an instance's writable layer.
 const SCRATCH_FILES: usize = 10_000;
 /// Less written data than this is not reported.
-const SCRATCH_DATA: ByteSize = ByteSize::from_bytes(16 << 10);
+const SCRATCH_REPORT_MIN_BYTES: ByteSize = ByteSize::from_bytes(16 << 10);
 /// Directories with temporary files.
 const TEMPORARY: [&str; 7] = ["tmp", "run", "dev", "var/tmp", "var/run", "var/cache", "var/log"];
 
@@ -40,7 +40,7 @@ pub(crate) fn lost_at_restart(scratch: &Path) -> Option<String> {
             break;
         }
     }
-    (sum >= SCRATCH_DATA.bytes()).then(|| {
+    (sum >= SCRATCH_REPORT_MIN_BYTES.bytes()).then(|| {
         let size = ByteSize::from_bytes(sum.next_multiple_of(1 << if sum < 1 << 20 { 10 } else { 20 }));
         let folder = largest.1.display();
         format!("{LOST_AT_RESTART}: {size} of files, most of them in /{folder}; [[volumes]] in the manifest keeps data")

@@ -4,7 +4,7 @@
 //! masked kernel paths. Resource limits use the names of cgroup version 1, which `runc` translates for version 2. Process
 //! limits never exceed those that the agent can set, because the start would fail.
 
-use super::{bind::Bind, cgroup::Abilities, seccomp, user::Identity};
+use super::{bind_mounts::Bind, cgroup::Abilities, seccomp, user::Identity};
 use crate::{config_files, image::ImageConfig, secrets};
 use holdfast_types::{
     ByteSize, InstanceId, limits,
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plan_wins_over_the_image_and_a_command_is_needed() {
+    fn plan_overrides_image_and_command_is_required() {
         let made = rendered(&sample(), &Identity::default(), ALL);
         let env = made["process"]["env"].to_string();
         assert!(env.contains("MODE=fast") && env.contains("OWN=1") && !env.contains("MODE=slow"), "{env}");
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn command_and_args_are_those_of_kubernetes() {
+    fn command_and_args_follow_kubernetes_semantics() {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let image = ImageConfig { entrypoint: words("/e"), cmd: words("c"), ..ImageConfig::default() };
         for (declared, args, run) in
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn later_defaults_bring_an_init_and_limits_and_earlier_ones_change_nothing() {
+    fn only_newer_defaults_add_init_and_limits() {
         let before = rendered(&sample(), &Identity::default(), ALL);
         assert_eq!(before["process"]["args"], json!(["/bin/web"]));
         assert!(!before["mounts"].to_string().contains(INIT));
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn open_files_fit_the_memory_and_what_the_agent_may_give() {
+    fn open_file_limit_is_bounded_by_memory_and_agent_limit() {
         let spec = |memory: u64, open_files: Option<u64>| InstanceSpec {
             defaults: Defaults::Second,
             memory: ByteSize::from_mib(memory),

@@ -9,12 +9,12 @@
 //! Logins for pulling images are stored in the same way. They are requested for each pull, so that a new password is used
 //! immediately, and the stored one is used when no server answers.
 
+mod encrypted_cache;
 mod file;
-mod sealed_copies;
 
-use crate::volumes::AGENT_LOGIN;
+use crate::volumes::REGISTRY_LOGIN_FETCH_TIMEOUT;
+use encrypted_cache::SealedStore;
 pub(crate) use file::{FILES, SecretsFile};
-use sealed_copies::SealedStore;
 
 use crate::{config::AgentPaths, control_link::ControlLink, runtime::container::StartError};
 use holdfast_rt::{Disk, DiskError, OsRandom};
@@ -108,7 +108,7 @@ impl Secrets {
         let registry = login_name(&spec.image.reference)?;
         let (logins, id) = (Arc::clone(&self.logins), SecretsId::of_login(id, spec));
         let request = self.link.registry_login(spec.env_id, &registry);
-        let answer = tokio::time::timeout(AGENT_LOGIN.into(), request).await;
+        let answer = tokio::time::timeout(REGISTRY_LOGIN_FETCH_TIMEOUT.into(), request).await;
         let work = move || match answer {
             Ok(Ok(answer)) => {
                 let text = serde_json::to_string(&answer.login).expect("two texts");

@@ -8,8 +8,8 @@ use crate::fixtures;
 use holdfast_rt::{Fault, Random, SimDisk, SimRandom, Slot};
 use holdfast_types::{
     EventId, Generation, InstanceId, Timestamp,
-    history::{Adoption, Misfit},
     plan::{Change, NodePlan},
+    plan_lineage::{Adoption, Misfit},
 };
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -34,7 +34,7 @@ fn adopting(generation: u64, upto: u64) -> NodePlan {
 }
 
 #[test]
-fn a_new_log_is_followed_once_it_has_adopted_the_current_plan() {
+fn follows_new_log_after_it_adopts_current_plan() {
     let disk = SimDisk::new(1);
     let mut plans = open(&disk).expect("an empty disk");
     plans.accept(fixtures::plan(5, &[1, 2])).expect("the first plan");
@@ -53,7 +53,7 @@ fn a_new_log_is_followed_once_it_has_adopted_the_current_plan() {
 }
 
 #[test]
-fn an_agent_without_a_plan_waits_for_the_log_that_enrolled_it_or_one_that_took_that_over() {
+fn agent_without_plan_awaits_enrolling_log_or_successor() {
     let disk = SimDisk::new(1);
     let mut plans = open(&disk).expect("an empty disk");
     assert_eq!((plans.held().cluster.as_str(), plans.held().generation), ("test", Generation::ZERO));
@@ -63,7 +63,7 @@ fn an_agent_without_a_plan_waits_for_the_log_that_enrolled_it_or_one_that_took_t
 }
 
 #[test]
-fn a_plan_stored_before_plans_named_their_epoch_is_read() {
+fn reads_legacy_plan_without_epoch() {
     let disk = SimDisk::new(1);
     let mut text = serde_json::to_value(fixtures::plan(5, &[1])).expect("JSON");
     let fields = text.as_object_mut().expect("an object");
@@ -79,7 +79,7 @@ fn a_plan_stored_before_plans_named_their_epoch_is_read() {
 }
 
 #[test]
-fn an_agent_that_knows_no_volumes_refuses_a_stored_plan_that_has_some() {
+fn agent_without_volume_support_rejects_plan_with_volumes() {
     let disk = SimDisk::new(1);
     let version = |plan: NodePlan| {
         open(&disk).expect("it is read").accept(plan).expect("stored");
@@ -93,7 +93,7 @@ fn an_agent_that_knows_no_volumes_refuses_a_stored_plan_that_has_some() {
 }
 
 #[test]
-fn a_log_that_takes_over_is_told_of_every_instance_afresh() {
+fn reports_all_instances_again_after_log_takeover() {
     let disk = SimDisk::new(1);
     let book = journal(&disk);
     book.report_to(&fixtures::plan(5, &[1, 2]), NOW);
@@ -129,7 +129,7 @@ fn a_log_that_takes_over_is_told_of_every_instance_afresh() {
 }
 
 #[test]
-fn fm_b_agent_goes_over_to_another_log_whole_or_not_at_all() {
+fn fm_b_agent_switches_log_atomically() {
     let mut came_over = 0;
     for seed in 0..400 {
         let (disk, dice) = (SimDisk::new(seed), SimRandom::new(seed ^ 0xB));

@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn after_damage_the_agent_starts_and_the_server_hears_of_everything_new() {
+    fn agent_starts_and_sends_new_reports_after_corruption() {
         type Spoil = fn(&mut Vec<u8>);
         let spoils: [Spoil; 3] = [
             |bytes| bytes[40] ^= 1,

@@ -8,10 +8,9 @@
 
 use holdfast_rt::{Disk, Slot, SlotError};
 use holdfast_types::{
-    Generation, InstanceId, NodeId,
-    history::{Held, Misfit, follows},
-    limits,
+    Generation, InstanceId, NodeId, limits,
     plan::{InstanceSpec, NodePlan},
+    plan_lineage::{Held, Misfit, follows},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, net::Ipv6Addr, path::Path, sync::Arc};

@@ -9,8 +9,8 @@ use crate::fixtures;
 use holdfast_rt::{Disk, Fault, Random, SimDisk, SimRandom};
 use holdfast_types::{
     Generation, InstanceId, Timestamp,
-    history::Misfit,
     plan::{Change, Reason, Transition},
+    plan_lineage::Misfit,
 };
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -85,7 +85,7 @@ fn sample(generation: u64) -> holdfast_types::plan::NodePlan {
 }
 
 #[test]
-fn fm_a2_agent_reports_are_neither_lost_nor_doubled_on_faulty_disk() {
+fn fm_a2_agent_reports_exactly_once_on_faulty_disk() {
     let ids = [InstanceId::from_u128(1), InstanceId::from_u128(2)];
     for seed in 0..ROUNDS {
         let disk = SimDisk::new(seed);

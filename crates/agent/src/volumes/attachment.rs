@@ -16,7 +16,7 @@ use super::{
     volume::{Claim, Holder, Volume, inode},
 };
 use crate::runtime::{
-    bind::{Access, Bind},
+    bind_mounts::{Access, Bind},
     container::StartError,
 };
 use futures_util::{FutureExt, future::select_all};
@@ -33,9 +33,9 @@ use std::{
 use tokio::{sync::watch, time::timeout};
 
 /// How often an agent measures its volumes and looks for errors of their file systems.
-pub(super) const VOLUME_LOOK: DurationMs = DurationMs::from_secs(1);
+pub(super) const VOLUME_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// How often an instance that is next looks whether the last processes of the previous one have ended.
-const VOLUME_WRITER_LOOK: DurationMs = DurationMs::from_ms(5);
+const VOLUME_WRITER_POLL_INTERVAL: DurationMs = DurationMs::from_ms(5);
 
 /// The volumes of an instance. Dropping it releases them.
 pub(crate) struct Attachment {
@@ -74,10 +74,10 @@ impl Attachment {
                 return;
             };
             let is_new = volume.record().report.condition == Condition::Creating;
-            if !is_new || began.elapsed() >= Duration::from(VOLUME_LOOK) {
+            if !is_new || began.elapsed() >= Duration::from(VOLUME_CHECK_INTERVAL) {
                 report(obstacle);
             }
-            changes.next(VOLUME_LOOK).await;
+            changes.next(VOLUME_CHECK_INTERVAL).await;
         }
     }
 
@@ -114,7 +114,7 @@ impl Attachment {
             }
             // Nothing announces the end of processes that no supervisor holds.
             let is_next = self.volumes().all(|volume| volume.is_offered_to(self.writer.id));
-            changes.next(if is_next { VOLUME_WRITER_LOOK } else { VOLUME_LOOK }).await;
+            changes.next(if is_next { VOLUME_WRITER_POLL_INTERVAL } else { VOLUME_CHECK_INTERVAL }).await;
         }
     }
 

@@ -4,7 +4,7 @@ use holdfast_types::{ByteSize, DurationMs, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The time between two stored samples of a volume's usage.
-const VOLUME_SAMPLE_EVERY: DurationMs = DurationMs::from_secs(3600);
+const VOLUME_SAMPLE_INTERVAL: DurationMs = DurationMs::from_secs(3600);
 /// The shortest and the longest time that the growth of a volume is averaged over.
 const VOLUME_GROWTH_SPAN: (DurationMs, DurationMs) =
     (DurationMs::from_secs(6 * 3600), DurationMs::from_secs(7 * 24 * 3600));
@@ -17,7 +17,7 @@ pub(crate) struct Samples(Vec<(Timestamp, ByteSize)>);
 impl Samples {
     /// Whether it is time for the next one. Also true after the clock was set back.
     pub(super) fn is_due(&self, now: Timestamp) -> bool {
-        self.0.last().is_none_or(|(at, _)| *at > now || now.since(*at) >= VOLUME_SAMPLE_EVERY)
+        self.0.last().is_none_or(|(at, _)| *at > now || now.since(*at) >= VOLUME_SAMPLE_INTERVAL)
     }
 
     /// Adds one, and drops those that are too old.
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_is_the_average_of_the_last_week_without_the_first_filling() {
+    fn growth_is_weekly_average_excluding_initial_fill() {
         let mut samples = Samples::default();
         let used = |at: u64| ByteSize::from_mib(if at == 0 { 0 } else { 500 + at.min(200) });
         let mut seen = Vec::new();

@@ -19,7 +19,9 @@ pub(crate) use attachment::Attachment;
 pub(crate) use record::{Record, RecordError, Writer};
 pub(crate) use volume::{Context, Volume};
 
-use crate::{agent::AGENT_RECONCILE, runtime::container::StartError, volumes::attachment::VOLUME_LOOK};
+use crate::{
+    agent::AGENT_RECONCILE, runtime::container::StartError, volumes::attachment::VOLUME_CHECK_INTERVAL,
+};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, VolumeId, limits,
@@ -32,7 +34,7 @@ use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 use tokio::{sync::Notify, task::JoinSet, time::timeout};
 
 /// How long a pull waits for the server to send the login before it uses the previous one.
-pub(crate) const AGENT_LOGIN: DurationMs = DurationMs::from_secs(5);
+pub(crate) const REGISTRY_LOGIN_FETCH_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
 /// All volumes of an agent.
 pub(crate) struct Volumes {
@@ -210,7 +212,7 @@ impl Volumes {
     /// Measures the volumes regularly and looks for damage, apart from the workers, whose steps can take long.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(VOLUME_LOOK.into()).await;
+            tokio::time::sleep(VOLUME_CHECK_INTERVAL.into()).await;
             let own = Arc::clone(&self);
             blocking(move || own.measure()).await;
         }

@@ -128,14 +128,14 @@ struct Agent {
     records: Vec<RecordStore>,
 }
 
-struct World {
+struct SimHost {
     seed: u64,
     disk: SimDisk,
     dice: SimRandom,
     volumes: Vec<Known>,
 }
 
-impl World {
+impl SimHost {
     fn new(seed: u64) -> Self {
         let origins = [
             Origin::Empty,
@@ -286,38 +286,38 @@ impl Known {
 }
 
 #[test]
-fn fm_j1_volumes_and_their_reports_survive_power_loss_on_faulty_disk() {
+fn fm_j1_volumes_and_reports_survive_power_loss() {
     let seeds = std::env::var("SEEDS").map_or(SEEDS, |text| text.parse().expect("SEEDS is a number"));
     let mut faults = 0;
     for seed in 0..seeds {
-        let mut world = World::new(seed);
+        let mut host = SimHost::new(seed);
         for _ in 0..LIVES {
-            let agent = world.start();
-            let fault = [Fault::NoSpace, Fault::Io, Fault::Crash, Fault::Crash][world.roll(4) as usize];
-            world.disk.fail_in(1 + world.roll(60), fault);
-            let before = world.disk.faulted();
+            let agent = host.start();
+            let fault = [Fault::NoSpace, Fault::Io, Fault::Crash, Fault::Crash][host.roll(4) as usize];
+            host.disk.fail_in(1 + host.roll(60), fault);
+            let before = host.disk.faulted();
             // Half of the agents end at their first failure.
-            let is_killed = world.roll(2) == 0;
-            for _ in 0..world.roll(STEPS) {
-                if !world.disk.is_powered() || is_killed && world.disk.faulted() > before {
+            let is_killed = host.roll(2) == 0;
+            for _ in 0..host.roll(STEPS) {
+                if !host.disk.is_powered() || is_killed && host.disk.faulted() > before {
                     break;
                 }
-                world.step(&agent);
+                host.step(&agent);
             }
             drop(agent);
-            if is_killed && world.disk.is_powered() { world.disk.kill() } else { world.disk.restart() }
+            if is_killed && host.disk.is_powered() { host.disk.kill() } else { host.disk.restart() }
         }
-        world.settle();
-        faults += world.disk.faulted();
+        host.settle();
+        faults += host.disk.faulted();
     }
     assert!(faults > seeds, "only {faults} failures hit anything");
 }
 
 #[test]
-fn a_damaged_record_is_rebuilt_with_numbers_that_servers_accept() {
-    let mut world = World::new(1);
-    let agent = world.start();
-    let (known, disk) = (&mut world.volumes[0], &world.disk);
+fn corrupt_record_is_rebuilt_with_numbers_servers_accept() {
+    let mut host = SimHost::new(1);
+    let agent = host.start();
+    let (known, disk) = (&mut host.volumes[0], &host.disk);
     known.advance(&agent.pool, &agent.records[0], Load::Idle).expect("created");
     agent.pool.set(known.id, Some(Image { size: known.plan.size, writes: 7 })).expect("written");
     disk.damage(&Path::new("/volumes").join(known.id.to_string()), |bytes| bytes.fill(0));

@@ -5,7 +5,7 @@ use super::{
     lifecycle::{Load, Next, StepError},
     volume::Volume,
 };
-use crate::volumes::attachment::VOLUME_LOOK;
+use crate::volumes::attachment::VOLUME_CHECK_INTERVAL;
 use holdfast_rt::Backoff;
 use holdfast_types::volume::{Condition, DesiredVolume, Origin};
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub(super) async fn run(volume: Arc<Volume>) {
         if running.is_none() && is_planned && volume.obstacle().is_none() {
             running = Some(Jobs::start(&volume));
         }
-        let _ = timeout(VOLUME_LOOK.into(), changes.changed()).await;
+        let _ = timeout(VOLUME_CHECK_INTERVAL.into(), changes.changed()).await;
     }
 }
 

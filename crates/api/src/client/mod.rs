@@ -9,7 +9,7 @@ mod streams;
 
 use crate::{
     Code, ConfigNewsPage, Fingerprint, Problem, ServerAddress, SseError, WatchQuery, local_socket,
-    overlay::LEASE_ANSWER, server_address::pinned,
+    overlay::LEASE_RESPONSE_TIMEOUT, server_address::pinned,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -100,7 +100,7 @@ impl Client {
     /// # Errors
     /// *Not sent*, if the URL is not valid for a server.
     pub fn new(server: &str, token: Option<String>) -> Result<Self, ClientError> {
-        Ok(Self { wire: Wire::new(server, token, limits::CLIENT_ANSWER.into())?, at_least: None })
+        Ok(Self { wire: Wire::new(server, token, limits::CLIENT_RESPONSE_TIMEOUT.into())?, at_least: None })
     }
 
     /// Sets the timeout.
@@ -186,7 +186,7 @@ impl Wire {
             |builder: reqwest::ClientBuilder| builder.build().map_err(|error| not_sent(innermost(&error)));
         Ok(Self {
             http: build(builder()?)?,
-            streams: build(builder()?.read_timeout(limits::STREAM_SILENCE.into()))?,
+            streams: build(builder()?.read_timeout(limits::STREAM_READ_TIMEOUT.into()))?,
             kept: None,
             server,
             pin,
@@ -214,7 +214,7 @@ impl Wire {
             let idle = Duration::from(NODE_CONNECTION_IDLE);
             let builder = builder.pool_max_idle_per_host(2).pool_idle_timeout(idle);
             // The kernel would go on sending a renewal that was given up, and it could extend a lease much later.
-            let builder = builder.tcp_user_timeout(Duration::from(LEASE_ANSWER));
+            let builder = builder.tcp_user_timeout(Duration::from(LEASE_RESPONSE_TIMEOUT));
             builder.build().map_err(|error| innermost(&error))
         });
         let kept = kept.map_err(|why| ClientError::NotSent { server: self.server.clone(), why })?;
@@ -367,18 +367,18 @@ impl Wire {
     pub(crate) async fn news(&self, path: &str, query: &WatchQuery) -> Result<ConfigNewsPage, ClientError> {
         let request = self.dress(self.streams.get(format!("{}{path}", self.server))).query(query);
         // A long poll is silent until there are changes.
-        let timeout = if query.wait { limits::STREAM_SILENCE } else { limits::CONFIG_ANSWER };
+        let timeout = if query.wait { limits::STREAM_READ_TIMEOUT } else { limits::CONFIG_RESPONSE_TIMEOUT };
         let response = tokio::time::timeout(timeout.into(), self.send(request)).await.map_err(|_| {
             let why = format!("it did not answer within {timeout}");
             ClientError::Unknown { server: self.server.clone(), why }
         })??;
         let status = response.status();
-        let body = self.body_within(response, limits::CONFIG_CACHE as usize).await?;
+        let body = self.body_within(response, limits::CONFIG_CACHE_BYTES as usize).await?;
         serde_json::from_slice(&body).map_err(|error| self.bad(status, error.to_string()))
     }
 
     async fn body(&self, response: Response) -> Result<Vec<u8>, ClientError> {
-        self.body_within(response, limits::CLIENT_BODY).await
+        self.body_within(response, limits::CLIENT_RESPONSE_BYTES).await
     }
 
     async fn body_within(&self, response: Response, most: usize) -> Result<Vec<u8>, ClientError> {

@@ -1,6 +1,6 @@
 //! Event streams of a server.
 
-use crate::{ClientError, SseMessage, SseParser, client::Wire, sse::STREAM_EVENT};
+use crate::{ClientError, SseMessage, SseParser, client::Wire, sse::STREAM_MESSAGE_BYTES};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use reqwest::Response;
@@ -15,7 +15,7 @@ impl Wire {
     ) -> impl Stream<Item = Result<(Self, SseMessage), ClientError>> + Send + use<> {
         let state = Reading {
             bytes: Box::pin(self.bytes(response)),
-            parser: SseParser::with_bound(STREAM_EVENT),
+            parser: SseParser::with_bound(STREAM_MESSAGE_BYTES),
             ready: Default::default(),
             wire: Some(self.clone()),
         };

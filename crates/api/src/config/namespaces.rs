@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn four_eyes_ask_for_an_approval_though_none_is_counted() {
+    fn four_eyes_requires_at_least_one_approval() {
         let settings = |direct, approvals, four_eyes| NamespaceSettings {
             direct: Some(direct),
             approvals: Some(approvals),

@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_that_stands_alone_is_told_how_it_is_written() {
+    fn bare_value_error_shows_expected_format() {
         let error = serde_json::from_str::<ValueBody>("5").expect_err("no object");
         assert!(error.to_string().contains(r#"expected an object with the value in it, as in {"value": 5}"#));
     }

@@ -471,7 +471,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_never_becomes_another_path() {
+    fn path_parameter_cannot_change_route() {
         assert_eq!(ENV.filled(&["main", "shop", "prod"]), "/v1/orgs/main/apps/shop/envs/prod");
         assert_eq!(NODE_DRAIN.filled(&["../../x?y"]), "/v1/nodes/..%2F..%2Fx%3Fy/drain");
     }

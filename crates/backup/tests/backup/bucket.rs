@@ -1,6 +1,6 @@
 //! A bucket of an S3-compatible server (s3s, over real sockets, with signatures checked).
 
-use crate::world::*;
+use crate::fixture::*;
 use holdfast_backup::{
     AmazonS3Builder, Archiver, Key, ObjectError, Reuse, Store, To, backup, list, prune, restore, verify,
 };
@@ -49,24 +49,24 @@ fn bucket(at: SocketAddr, secret: &str) -> Store {
 }
 
 #[tokio::test]
-async fn a_bucket_takes_backups_and_gives_them_back() {
-    let world = World::new();
-    let mut wal = world.open();
+async fn backup_and_restore_round_trip_through_bucket() {
+    let fixture = BackupFixture::new();
+    let mut wal = fixture.open();
     append(&mut wal, 70, 100_000);
-    let root = world.dir("s3");
+    let root = fixture.dir("s3");
     let (at, serving) = serve(&root).await;
     let store = bucket(at, "the-secret");
     let (key, identity) = (key(), new_identity());
-    let made = || backup(&store, &key, world.source(), &SystemClock, Reuse::Objects);
+    let made = || backup(&store, &key, fixture.source(), &SystemClock, Reuse::Objects);
     let first = made().await.expect("a backup");
     assert!(first.sent.objects >= 3);
-    let mut archiver = Archiver::start(store.clone(), key.clone(), world.source()).await.expect("starts");
+    let mut archiver = Archiver::start(store.clone(), key.clone(), fixture.source()).await.expect("starts");
     append(&mut wal, 3, 100);
     wal.close().expect("closes");
     archiver.step().await.expect("archives");
     verify(&store, &key, None).await.expect("verifies");
-    let (head, all) = events(&world.log);
-    let new = world.dir("new");
+    let (head, all) = events(&fixture.log);
+    let new = fixture.dir("new");
     let restored = restore(&store, &key, None, disk(), &new, To::Last, &identity, time_of);
     assert_eq!(restored.await.expect("restores").head, head);
     assert!(events(&new).1 == all);

@@ -1,6 +1,6 @@
 //! A backup and a restore that are killed, at whatever place they happen to be.
 
-use crate::world::*;
+use crate::fixture::*;
 use holdfast_backup::{Reuse, Store, To, backup, list, prune, restore, verify};
 use holdfast_rt::SystemClock;
 use holdfast_types::DurationMs;
@@ -33,10 +33,10 @@ async fn child() {
     }
 }
 
-fn start(world: &World, what: &str) -> Child {
+fn start(fixture: &BackupFixture, what: &str) -> Child {
     let mut command = Command::new(env::current_exe().expect("this program"));
     command.args(["--exact", "interrupted::child", "--nocapture"]);
-    command.env(WHAT, what).env(DIR, world.tmp.path());
+    command.env(WHAT, what).env(DIR, fixture.tmp.path());
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts")
 }
 
@@ -58,51 +58,51 @@ fn kill_at(mut child: Child, dir: &Path, count: usize) -> bool {
 }
 
 #[tokio::test]
-async fn fm_b_a_backup_that_is_killed_leaves_the_ones_before_and_is_taken_up_again() {
-    let world = World::new();
-    append(&mut world.open(), 10, 100_000);
-    let first = world.backup().await;
-    append(&mut world.open(), 200, 100_000);
+async fn fm_b_killed_backup_keeps_older_backups_and_resumes() {
+    let fixture = BackupFixture::new();
+    append(&mut fixture.open(), 10, 100_000);
+    let first = fixture.backup().await;
+    append(&mut fixture.open(), 200, 100_000);
     let mut killed = 0;
     // From the first new object on; past the last one it is verifying.
     for count in 2..8 {
-        let list_before = list(&world.store).await.expect("lists");
-        killed += usize::from(kill_at(start(&world, "backup"), &world.objects.join("objects"), count));
-        let all = list(&world.store).await.expect("lists");
+        let list_before = list(&fixture.store).await.expect("lists");
+        killed += usize::from(kill_at(start(&fixture, "backup"), &fixture.objects.join("objects"), count));
+        let all = list(&fixture.store).await.expect("lists");
         assert!(all.starts_with(&list_before));
         for listed in &all {
-            verify(&world.store, &key(), Some(listed.id)).await.expect("what is listed is whole");
+            verify(&fixture.store, &key(), Some(listed.id)).await.expect("what is listed is whole");
         }
     }
     assert!(killed > 0, "no child was caught at its work");
-    assert_eq!(list(&world.store).await.expect("lists")[0].id, first.id);
-    let done = world.backup().await;
+    assert_eq!(list(&fixture.store).await.expect("lists")[0].id, first.id);
+    let done = fixture.backup().await;
     assert!(done.reused.objects > 0, "what was sent before it was killed is not sent again");
-    assert_eq!(world.restore("new", To::Last).await.expect("restores").head, events(&world.log).0);
+    assert_eq!(fixture.restore("new", To::Last).await.expect("restores").head, events(&fixture.log).0);
     // What was being written when it was killed is not there for ever.
-    fs::write(world.objects.join("objects/0123#1"), b"half").expect("writes");
+    fs::write(fixture.objects.join("objects/0123#1"), b"half").expect("writes");
     let (one, now) = (NonZeroUsize::new(1).expect("not zero"), DurationMs::from_ms(0));
-    prune(&world.store, &key(), &SystemClock, one, now).await.expect("prunes");
-    assert!(!world.stored().iter().any(|name| name.contains('#')), "{:?}", world.stored());
-    verify(&world.store, &key(), None).await.expect("verifies");
+    prune(&fixture.store, &key(), &SystemClock, one, now).await.expect("prunes");
+    assert!(!fixture.stored().iter().any(|name| name.contains('#')), "{:?}", fixture.stored());
+    verify(&fixture.store, &key(), None).await.expect("verifies");
 }
 
 #[tokio::test]
 async fn fm_b_a_restore_that_is_killed_leaves_no_log() {
-    let world = World::new();
-    append(&mut world.open(), 300, 100_000);
-    world.backup().await;
+    let fixture = BackupFixture::new();
+    append(&mut fixture.open(), 300, 100_000);
+    fixture.backup().await;
     let mut killed = 0;
     for count in 1..7 {
         let name = format!("new-{count}");
-        killed += usize::from(kill_at(start(&world, &name), &world.dir(&name), count));
-        let dir = world.dir(&name);
+        killed += usize::from(kill_at(start(&fixture, &name), &fixture.dir(&name), count));
+        let dir = fixture.dir(&name);
         if dir.join("format").exists() {
-            assert_eq!(events(&dir).0.event, events(&world.log).0.event, "a log is a whole one");
+            assert_eq!(events(&dir).0.event, events(&fixture.log).0.event, "a log is a whole one");
         } else {
             assert_no_log(&dir);
             if fs::read_dir(&dir).is_ok_and(|found| found.count() > 2) {
-                let refused = world.restore_into(&dir, To::Last).await.expect_err("its remains are there");
+                let refused = fixture.restore_into(&dir, To::Last).await.expect_err("its remains are there");
                 assert!(refused.to_string().contains("did not come to its end"), "{refused}");
             }
         }

@@ -2,8 +2,8 @@
 
 mod bucket;
 mod damage;
-mod events;
+mod fixture;
 mod interrupted;
 mod online;
-mod shared;
-mod world;
+mod point_in_time;
+mod shared_store;

@@ -1,6 +1,6 @@
 //! Backups while a writer writes as fast as it can.
 
-use crate::world::*;
+use crate::fixture::*;
 use holdfast_backup::{Archiver, Live, Reuse, Source, To, backup, verify};
 use holdfast_log::{
     Batch, Log,
@@ -14,19 +14,19 @@ use std::sync::{
 };
 
 /// The log as a server has it open.
-async fn open(world: &World) -> Arc<ClusterLog> {
+async fn open(fixture: &BackupFixture) -> Arc<ClusterLog> {
     let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
     let options = Options { wal: options(), ..Options::default() };
-    let opened = ClusterLog::open(disk(), &world.log, options, &ThreadSpawner, Arc::new(Alone), fatal);
+    let opened = ClusterLog::open(disk(), &fixture.log, options, &ThreadSpawner, Arc::new(Alone), fatal);
     let log = opened.expect("opens").0;
     log.authority().wait_for(Option::is_some).await.expect("it leads");
     Arc::new(log)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fm_b_a_backup_beside_a_writer_at_full_speed_has_its_chain() {
-    let world = World::new();
-    let log = open(&world).await;
+async fn fm_b_backup_under_write_load_has_valid_chain() {
+    let fixture = BackupFixture::new();
+    let log = open(&fixture).await;
     let go_on = Arc::new(AtomicBool::new(true));
     let writer = std::thread::spawn({
         let (log, go_on) = (Arc::clone(&log), Arc::clone(&go_on));
@@ -46,12 +46,12 @@ async fn fm_b_a_backup_beside_a_writer_at_full_speed_has_its_chain() {
             expected
         }
     });
-    let source: Arc<dyn Source> = Arc::new(Live::new(Arc::clone(&log) as Arc<dyn Log>, disk(), &world.log));
+    let source: Arc<dyn Source> = Arc::new(Live::new(Arc::clone(&log) as Arc<dyn Log>, disk(), &fixture.log));
     let key = key();
-    let made = |source| backup(&world.store, &key, source, &SystemClock, Reuse::Objects);
+    let made = |source| backup(&fixture.store, &key, source, &SystemClock, Reuse::Objects);
     let mut done = vec![made(Arc::clone(&source)).await.expect("a backup")];
     let archiver =
-        Archiver::start(world.store.clone(), key.clone(), Arc::clone(&source)).await.expect("starts");
+        Archiver::start(fixture.store.clone(), key.clone(), Arc::clone(&source)).await.expect("starts");
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let archiving = tokio::spawn(archiver.run(DurationMs::from_ms(20), stopped, |step| {
         step.as_ref().expect("archives");
@@ -60,36 +60,36 @@ async fn fm_b_a_backup_beside_a_writer_at_full_speed_has_its_chain() {
         done.push(made(Arc::clone(&source)).await.expect("a backup"));
     }
     // Of the same directory, without the handle.
-    done.push(made(world.source()).await.expect("a backup"));
+    done.push(made(fixture.source()).await.expect("a backup"));
     go_on.store(false, Ordering::SeqCst);
     let last = writer.join().expect("the writer");
     stop.send(true).expect("it listens");
     archiving.await.expect("it ends");
     log.close();
 
-    let (head, all) = events(&world.log);
+    let (head, all) = events(&fixture.log);
     assert_eq!(head.event, last);
     assert!(done.first().expect("one").head.event < done[5].head.event, "the log grew meanwhile");
     for done in &done {
-        assert_eq!(verify(&world.store, &key, Some(done.id)).await.expect("verifies").head, done.head);
+        assert_eq!(verify(&fixture.store, &key, Some(done.id)).await.expect("verifies").head, done.head);
     }
-    let restored = world.restore("new", To::Last).await.expect("restores");
+    let restored = fixture.restore("new", To::Last).await.expect("restores");
     assert_eq!(restored.head, head, "what was archived reaches the last append");
-    assert!(events(&world.dir("new")).1 == all);
+    assert!(events(&fixture.dir("new")).1 == all);
     // A backup of any moment has the chain that the log had there.
     let middle = done[3].head;
-    let restored = world.restore("middle", To::Event(middle.event)).await.expect("restores");
+    let restored = fixture.restore("middle", To::Event(middle.event)).await.expect("restores");
     assert_eq!(restored.head.event, middle.event);
-    assert!(events(&world.dir("middle")).1 == all[..middle.event.get() as usize]);
+    assert!(events(&fixture.dir("middle")).1 == all[..middle.event.get() as usize]);
     assert!(restored.snapshot.is_none_or(|at| at <= middle.event));
     assert!(restored.head.event > EventId::ZERO);
 }
 
 /// Without the handle, the last write is not known to be durable, while the backup of a moment before has it.
 #[tokio::test]
-async fn what_an_older_backup_has_is_committed_though_the_disk_does_not_show_it_yet() {
-    let world = World::new();
-    let log = open(&world).await;
+async fn events_in_older_backup_count_as_committed() {
+    let fixture = BackupFixture::new();
+    let log = open(&fixture).await;
     let append = async || {
         let at = log.head().event;
         log.append(at, Batch::new(vec![event((at.get() + 1) * 100, 600)])).await.expect("an append");
@@ -97,18 +97,18 @@ async fn what_an_older_backup_has_is_committed_though_the_disk_does_not_show_it_
     for _ in 0..5 {
         append().await;
     }
-    let source: Arc<dyn Source> = Arc::new(Live::new(Arc::clone(&log) as Arc<dyn Log>, disk(), &world.log));
-    let (key, beside) = (key(), world.source());
-    let live = backup(&world.store, &key, Arc::clone(&source), &SystemClock, Reuse::Objects).await;
+    let source: Arc<dyn Source> = Arc::new(Live::new(Arc::clone(&log) as Arc<dyn Log>, disk(), &fixture.log));
+    let (key, beside) = (key(), fixture.source());
+    let live = backup(&fixture.store, &key, Arc::clone(&source), &SystemClock, Reuse::Objects).await;
     let live = live.expect("a backup");
     assert!(beside.head().expect("reads").index < live.head.index, "it knows less as committed");
-    assert_eq!(world.backup().await.head, live.head, "nothing was lost");
+    assert_eq!(fixture.backup().await.head, live.head, "nothing was lost");
 
-    let mut archiver = Archiver::start(world.store.clone(), key.clone(), source).await.expect("starts");
+    let mut archiver = Archiver::start(fixture.store.clone(), key.clone(), source).await.expect("starts");
     append().await;
     let archived = archiver.step().await.expect("archives").head;
     assert!(beside.head().expect("reads").index < archived.index);
-    let mut archiver = Archiver::start(world.store.clone(), key, beside).await.expect("starts");
+    let mut archiver = Archiver::start(fixture.store.clone(), key, beside).await.expect("starts");
     assert_eq!(archiver.step().await.expect("archives").head, archived);
     log.close();
 }

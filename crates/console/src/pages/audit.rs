@@ -206,7 +206,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn filters_are_sent_to_the_api_and_are_options_of_the_command() {
+    fn filters_map_to_api_query_and_cli_options() {
         let now = Timestamp::from_ms(10_000_000);
         let url = PageUrl::new("/audit?type=denied&outcome=&actor=a%20b%26c&since=2h");
         assert_eq!(
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_complete_and_escaped_and_unreadable_journals_have_their_age() {
+    fn renders_escaped_rows_and_age_of_unreadable_journals() {
         let (one, two) = (holdfast_types::NodeId::from_u128(1), holdfast_types::NodeId::from_u128(2));
         let page: AuditPage = serde_json::from_value(json!({ "cursor": "9", "more": true, "rows": [
             { "at": 1000, "type": "refused", "actor": "tok_<i>", "source": "10.0.0.1", "node": two, "seq": 4, "epoch": 1,

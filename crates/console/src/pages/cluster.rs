@@ -188,7 +188,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_unreachable_member_has_its_problem() {
+    fn unreachable_member_shows_error() {
         let status: ClusterStatus = serde_json::from_value(json!({
             "cluster": "c", "own": holdfast_types::NodeId::from_u128(1), "failover": "operator", "leader": null, "epoch": 3,
             "term": 5, "quorum": false, "head": 9, "members": [

@@ -197,7 +197,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn everything_of_an_environment_is_shown_and_escaped() {
+    fn environment_page_is_complete_and_escaped() {
         let instance = json!([{ "id": holdfast_types::InstanceId::from_u128(1), "app": "shop", "env": "prod", "process": "web",
             "release": 3, "node": "one", "state": "booting", "reason": "image_unavailable",
             "detail": "<script>x</script>", "restarts": 2, "address": "fd00::1", "since": 1000 }]);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_deploy_has_its_reason_and_the_command_that_rolls_back() {
+    fn failed_deploy_shows_reason_and_rollback_command() {
         let deploy: DeployRow = serde_json::from_value(json!({
             "id": holdfast_types::DeployId::from_u128(1), "kind": "deploy", "release": 2, "state": "failed", "started": 1000,
             "deadline": 9000, "ended": 5000, "failures": 3, "attempts": 3, "reason": "<i>its instances</i> failed",

@@ -109,7 +109,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_event_has_its_actor_and_cause_and_is_escaped() {
+    fn event_shows_actor_and_cause_escaped() {
         let page: EventPage = serde_json::from_value(json!({ "head": 60, "events": [{
             "id": 51, "at": 1000, "kind": "deploy.started", "version": 1,
             "subject": { "type": "deploy", "id": "dep_1", "sequence": 1 }, "actor": "tok_<i>", "epoch": 1,

@@ -197,7 +197,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn differences_have_their_reason_and_are_escaped() {
+    fn differences_show_reason_escaped() {
         let forbidden = || Box::new(Problem::new(Code::Forbidden, "<i>no</i>"));
         let overview = Overview {
             now: Timestamp::from_ms(5000),

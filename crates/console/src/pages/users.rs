@@ -143,7 +143,7 @@ fn account(page: &PageContext) -> Markup {
                 dt { "Session" }
                 dd {
                     "ends after " (span(limits::SESSION_IDLE.as_ms())) " without use, and after "
-                    (span(limits::SESSION_LIFE.as_ms())) " at the latest"
+                    (span(limits::SESSION_TTL.as_ms())) " at the latest"
                 }
             }
         }

@@ -3,7 +3,7 @@
 //! Names and routes are free with the event itself. What still runs is drained and stopped by the
 //! planner, as edges let go of it; the environment is forgotten with its last instance.
 
-use super::{AppCommand, content::environments};
+use super::{AppCommand, delete_preview::environments};
 use crate::{
     confirmation::{Confirmed, Content},
     decide::{Decision, done, missing},

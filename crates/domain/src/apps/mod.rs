@@ -1,7 +1,7 @@
 //! Apps and their environments. `holdfast apply` creates them (see `deploys`); here they are deleted.
 
-mod content;
 pub(crate) mod decide;
+mod delete_preview;
 pub(crate) mod state;
 
 use crate::confirmation::{Confirmed, Content};

@@ -14,7 +14,7 @@ use crate::{
 };
 use holdfast_types::{
     Epoch, EventId, Generation, InstanceId,
-    history::{Adoption, Held},
+    plan_lineage::{Adoption, Held},
 };
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ use std::{collections::BTreeSet, sync::Arc};
 /// Logs that one log can have adopted plans of; past that the first adopted are forgotten.
 pub const ADOPTED_LOGS: usize = 64;
 /// Instances that an adoption can name as not running.
-const ADOPT_ABSENT: usize = 16_384;
+const ADOPT_ABSENT_INSTANCES_MAX: usize = 16_384;
 
 /// An adopted log, and how far its plans were adopted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -208,7 +208,7 @@ pub(super) fn adopt(
 ) -> Result<Decision, Rejection> {
     confirmed.check()?;
     at_most("logs to adopt", taken.len(), ADOPTED_LOGS)?;
-    at_most("instances that do not run", absent.len(), ADOPT_ABSENT)?;
+    at_most("instances that do not run", absent.len(), ADOPT_ABSENT_INSTANCES_MAX)?;
     let held = |each: &Taken| Held { cluster: each.cluster.clone(), ..Held::from(each.generation) };
     let is_log = |held: &Held| held.is_sound() && !held.cluster.is_empty();
     let own = Held { cluster: cluster.to_owned(), ..Held::default() };

@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// slightly ahead waits for the clocks to catch up.
 pub(super) fn correct(state: &State, to: Timestamp, spent: &Spent, context: &Context) -> Decision {
     let (from, requests) = (state.at, &state.requests);
-    if context.actor != Actor::System || from <= to.plus(limits::CLOCK_OFF) {
+    if context.actor != Actor::System || from <= to.plus(limits::CLOCK_SKEW_MAX) {
         return Decision::default();
     }
     // Verdicts forgotten since the ids were collected must not belong among them.

@@ -16,7 +16,7 @@ use holdfast_types::{Name, NodeId, OrgId, TokenId, limits};
 /// An address of a member: for its peers, or the URL of its API.
 pub const ADDRESS_CHARS: usize = 300;
 /// The name of a guarded act, and that of its target, in characters.
-pub const ACT_CHARS: usize = 200;
+pub const ACTION_NAME_CHARS: usize = 200;
 
 /// Decides a command about the cluster.
 pub(crate) fn decide(
@@ -171,7 +171,10 @@ pub(crate) fn confirm(act: &str, target: &str, confirmed: &Confirmed) -> Result<
     confirmed.check()?;
     for (text, what) in [(act, "the act"), (target, "the target of the act")] {
         let count = text.chars().count();
-        if count > ACT_CHARS || text.chars().any(char::is_control) || (text.is_empty() && what == "the act") {
+        if count > ACTION_NAME_CHARS
+            || text.chars().any(char::is_control)
+            || (text.is_empty() && what == "the act")
+        {
             let why = "must be one line of at most 200 characters";
             return Err(Rejection::Invalid { what: what.to_owned(), why });
         }

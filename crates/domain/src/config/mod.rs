@@ -15,11 +15,11 @@
 //! refers to it.
 
 mod command;
-mod content;
+mod confirmation_preview;
 pub(crate) mod decide;
 mod event;
-mod refusal;
-mod rules;
+mod rejection;
+mod review_rules;
 mod schema;
 pub(crate) mod state;
 mod value;
@@ -27,12 +27,12 @@ pub(crate) mod view;
 
 pub use command::{ChangeStep, ConfigCommand, Edit, Expect, Inherits, NamespaceChange, RolloutStep};
 pub use event::{Based, ConfigEvent, Put, Reviewers, Setting, Settings, Stage, Who};
-pub use refusal::{ConfigRefusal, Mismatch};
-pub(crate) use rules::Rules;
+pub use rejection::{ConfigRefusal, Mismatch};
+pub(crate) use review_rules::Rules;
 pub use schema::{NotASchema, Schema, Violation};
 pub use value::{Blob, Unfit, Value, canonical, control_character};
 
 /// The longest schema of a namespace.
-pub const CONFIG_SCHEMA: usize = 256 << 10;
+pub const CONFIG_SCHEMA_BYTES: usize = 256 << 10;
 /// What sealing adds to a value: a nonce and a tag.
-pub const SECRET_SEAL: usize = 12 + 16;
+pub const SECRET_SEAL_OVERHEAD_BYTES: usize = 12 + 16;

@@ -8,8 +8,8 @@
 //! (with references followed) and the positions of its patterns are counted, since each position may be tried for each
 //! character. Schemas are used in decisions only, never when an event is applied.
 
-use super::{CONFIG_SCHEMA, value::Value};
-use crate::config::decide::CONFIG_SCHEMA_WORK;
+use super::{CONFIG_SCHEMA_BYTES, value::Value};
+use crate::config::decide::CONFIG_SCHEMA_TOTAL_STEPS;
 use holdfast_types::{ConfigKey, ValueKind};
 use jsonschema::{PatternOptions, ValidationError, Validator, draft202012};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ const CONFIG_SCHEMA_STEPS: usize = 20_000;
 /// The same for a value whose violations are reported with their paths, which takes memory for each step.
 const CONFIG_SCHEMA_EXPLAIN_STEPS: u64 = 200_000;
 /// Approximate bytes of all compiled patterns of a schema.
-const CONFIG_SCHEMA_PATTERNS: usize = 32 << 20;
+const CONFIG_SCHEMA_PATTERN_BYTES: usize = 32 << 20;
 const DRAFT: &str = "https://json-schema.org/draft/2020-12/schema";
 /// Keywords about several keys at once, which cannot work when keys are validated separately.
 const OF_MANY: [&str; 4] = ["minProperties", "maxProperties", "dependentRequired", "dependentSchemas"];
@@ -170,7 +170,7 @@ impl Schema {
         let mut object = serde_json::Map::new();
         object.insert(key.as_str().to_owned(), value.json()?);
         let object = serde_json::Value::Object(object);
-        if self.work(key, value) > CONFIG_SCHEMA_WORK {
+        if self.work(key, value) > CONFIG_SCHEMA_TOTAL_STEPS {
             return violation("it would take too long to hold the schema against it".to_owned());
         }
         if ready.validator.is_valid(&object) {
@@ -229,7 +229,7 @@ impl Ready {
 
     fn read(text: &str) -> Result<Self, NotASchema> {
         let refused = |place: String, why: &str| NotASchema { place, why: why.to_owned() };
-        if text.len() > CONFIG_SCHEMA {
+        if text.len() > CONFIG_SCHEMA_BYTES {
             return Err(refused("its end".into(), "it is longer than 256 KiB"));
         }
         let mut schema = whole(text).map_err(|error| NotASchema {
@@ -256,7 +256,7 @@ impl Ready {
         let defined = walk.each_of("$defs");
         let apart = own.values().chain(defined.values()).fold(Cost::default(), |sum, cost| sum.and(*cost));
         let common = cost.without(apart);
-        let size = CONFIG_SCHEMA_PATTERNS / walk.patterns.max(4);
+        let size = CONFIG_SCHEMA_PATTERN_BYTES / walk.patterns.max(4);
         let patterns = PatternOptions::regex().size_limit(size).dfa_size_limit(size);
         let options = draft202012::options().with_pattern_options(patterns);
         // What is no pattern at all was found before.
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_is_looked_at_by_itself() {
+    fn validates_each_key_independently() {
         let schema = parse(
             r##"{"properties": {"port": {"$ref": "#/$defs/port"}, "host": {"type": "string", "pattern": "^[a-z]+$"}},
                 "required": ["host"], "additionalProperties": false,
@@ -566,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn a_root_that_only_refers_to_a_definition_is_that_definition() {
+    fn root_ref_resolves_to_its_definition() {
         let schema = parse(
             r##"{"$ref": "#/$defs/Outer", "title": "as generators write it", "$defs": {
                 "Outer": {"$ref": "#/$defs/Config"},
@@ -584,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn the_places_of_a_pattern_are_counted_with_its_repeats() {
+    fn pattern_size_counts_repetitions() {
         for (pattern, wanted) in [
             ("a[ab]{900}c", Some(902)),
             ("^[a-z]{1,63}$", Some(65)),
@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schema_is_refused_with_its_place() {
+    fn rejects_invalid_schema_with_error_path() {
         let doubling: String = (0..30)
             .map(|n| {
                 format!(

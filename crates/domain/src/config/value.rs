@@ -1,6 +1,6 @@
 //! Values: their kinds, and the one form in which each is kept.
 
-use super::SECRET_SEAL;
+use super::SECRET_SEAL_OVERHEAD_BYTES;
 use crate::{bytes, secrets::Sealed};
 use holdfast_types::{Name, ValueKind, hex, limits};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -133,7 +133,7 @@ impl Value {
     /// What of it is not.
     pub(crate) fn check(&self) -> Result<(), Unfit> {
         if self.kind == ValueKind::Secret {
-            let most = limits::SECRET_VALUE + SECRET_SEAL;
+            let most = limits::SECRET_VALUE + SECRET_SEAL_OVERHEAD_BYTES;
             let is_sealed = self.as_sealed().is_some_and(|sealed| sealed.as_bytes().len() <= most);
             is_sealed.then_some(()).ok_or_else(|| Unfit::new("a sealed secret", "it can be read"))?;
         } else if canonical(self.kind, self.bytes.as_bytes())? != self.bytes.as_bytes() {
@@ -190,7 +190,7 @@ pub fn control_character(text: &str) -> Option<usize> {
 /// # Errors
 /// The bytes are not of that kind, or are too many.
 pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
-    if bytes.len() > limits::CONFIG_VALUE {
+    if bytes.len() > limits::CONFIG_VALUE_BYTES {
         return Err(Unfit::new("at most 1 MiB", format!("it has {} bytes", bytes.len())));
     }
     let text = |wanted| {
@@ -247,7 +247,7 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
     }
     let mut out = Vec::with_capacity(bytes.len());
     json.write(&mut out);
-    if out.len() > limits::CONFIG_VALUE {
+    if out.len() > limits::CONFIG_VALUE_BYTES {
         Err(Unfit::new("at most 1 MiB", format!("its canonical form has {} bytes", out.len())))
     } else {
         Ok(out)

@@ -308,7 +308,7 @@ impl Configs {
         let from = next.and_then(|row| parent(row));
         while let Some(row) = next {
             chain.push(&row.settings);
-            let above = parent(row).filter(|_| chain.len() < limits::CONFIG_CHAIN);
+            let above = parent(row).filter(|_| chain.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX);
             next = above.and_then(|above| self.namespaces.get(&above));
         }
         Rules::of(from, &chain)

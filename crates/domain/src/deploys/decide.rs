@@ -22,7 +22,7 @@ use crate::{
 };
 use holdfast_types::{
     AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits,
-    manifest::{Manifest, Process, first},
+    manifest::{Manifest, Process, stored_v1},
     plan::PinnedImage,
 };
 use sha2::{Digest as _, Sha256};
@@ -76,10 +76,10 @@ fn place(state: &State, org: OrgId, app: &Name, env: &Name, context: &Context) -
 /// what was declared before there was another form keeps its address.
 pub(crate) fn content(manifest: &Manifest, image: &PinnedImage) -> [u8; 32] {
     #[derive(serde::Serialize)]
-    struct First<'a>(#[serde(with = "first")] &'a Manifest, &'a holdfast_types::Digest);
+    struct First<'a>(#[serde(with = "stored_v1")] &'a Manifest, &'a holdfast_types::Digest);
     #[derive(serde::Serialize)]
     struct AsText<'a>(#[serde(with = "as_text")] &'a Manifest, &'a holdfast_types::Digest);
-    let bytes = if first::fits(manifest) {
+    let bytes = if stored_v1::fits(manifest) {
         postcard::to_allocvec(&First(manifest, &image.digest))
     } else {
         postcard::to_allocvec(&AsText(manifest, &image.digest))
@@ -108,7 +108,7 @@ fn created(
         return Err(Rejection::NotUpgraded);
     }
     let (manifest, image) = (Box::new(manifest.clone()), image.clone());
-    match (state.format >= 2, first::fits(&manifest)) {
+    match (state.format >= 2, stored_v1::fits(&manifest)) {
         (true, _) => Ok(Event::ReleaseDeclared { release, env, number, manifest, image, content }),
         (false, true) => Ok(Event::ReleaseCreated { release, env, number, manifest, image, content }),
         (false, false) => Err(Rejection::NotUpgraded),

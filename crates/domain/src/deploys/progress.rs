@@ -17,7 +17,7 @@ use std::{
 };
 
 /// How long after a successful deploy its result reports crashing instances.
-const DEPLOY_WATCHED: DurationMs = DurationMs::from_secs(600);
+const DEPLOY_CRASH_REPORT_WINDOW: DurationMs = DurationMs::from_secs(600);
 
 /// The number of instances of a process. Scaling from before it became unique does not count.
 fn capped(process: &holdfast_types::manifest::Process, scaled: Option<&u32>) -> u32 {
@@ -250,7 +250,7 @@ impl State {
         let counted = instance.state == InstanceState::Booting && lost && reason == Reason::HealthLost;
         if let Some(deploy) = self.deploys.get_mut(&instance.deploy) {
             let deploy = Arc::make_mut(deploy);
-            let watched = deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_WATCHED));
+            let watched = deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_CRASH_REPORT_WINDOW));
             let count = match deploy.state {
                 DeployState::Succeeded if watched => Some(&mut deploy.crashes),
                 DeployState::Succeeded | DeployState::Failed => None,

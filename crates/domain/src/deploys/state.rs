@@ -81,7 +81,7 @@ pub struct Deploy {
     pub attempts: u32,
     /// How many there were.
     pub failures: u32,
-    /// How often its instances have ended by themselves soon after it had succeeded; see `DEPLOY_WATCHED`.
+    /// How often its instances have ended by themselves soon after it had succeeded; see `DEPLOY_CRASH_REPORT_WINDOW`.
     pub crashes: u32,
     /// The newest of all these.
     pub last_failure: Option<Failure>,

@@ -25,7 +25,7 @@ use std::{net::Ipv6Addr, sync::Arc};
 
 /// A crashed instance counts as healthy again when it has been ready for twice as long as before the crash,
 /// or for this long.
-const CRASH_SHOWN: DurationMs = DurationMs::from_secs(300);
+const CRASH_RECOVERY_TIME_MAX: DurationMs = DurationMs::from_secs(300);
 
 /// Where an instance is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -157,7 +157,8 @@ impl Instance {
     /// The crash that may come again: since then it has not been ready for twice as long as before.
     pub fn recent_crash(&self, now: Timestamp) -> Option<&Crash> {
         let runs_well = |crash: &Crash| {
-            let proof = DurationMs::from_ms(crash.lasted.as_ms().saturating_mul(2)).min(CRASH_SHOWN);
+            let proof =
+                DurationMs::from_ms(crash.lasted.as_ms().saturating_mul(2)).min(CRASH_RECOVERY_TIME_MAX);
             self.state == Ready && now >= self.since.plus(proof)
         };
         self.crash.as_ref().filter(|crash| !runs_well(crash))

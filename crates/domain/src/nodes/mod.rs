@@ -1,7 +1,7 @@
 //! Nodes: enrolled, drained, disabled, removed.
 
-mod content;
 pub(crate) mod decide;
+mod removal_preview;
 pub(crate) mod state;
 
 use crate::{

@@ -1,6 +1,6 @@
 //! Raises an alert when its condition begins, and clears it when that ends. Channels get each raised alert once.
 
-use super::{ALERT_NAMED, PLAN_STEPS};
+use super::{ALERT_LISTED_NODES_MAX, PLAN_STEPS};
 use super::{Observed, Step, liveness};
 use crate::{
     command::Command,
@@ -15,12 +15,12 @@ use holdfast_types::{
 };
 
 /// How long the alert about a restarted reconciler stays raised.
-const RESTART_ALERT: DurationMs = DurationMs::from_secs(600);
+const RESTART_ALERT_TTL: DurationMs = DurationMs::from_secs(600);
 
 /// The alerts to raise and to clear.
 pub fn alerts(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let restarted = state.scheduler.alerts.get(&Alert::Restarted);
-    let restarted = restarted.filter(|raised| raised.at <= now && now.since(raised.at) < RESTART_ALERT);
+    let restarted = restarted.filter(|raised| raised.at <= now && now.since(raised.at) < RESTART_ALERT_TTL);
     let mut steps = vec![
         alert(state, Alert::Suspicion, liveness::suspicion(state, observed, now)),
         alert(state, Alert::MoveLimit, liveness::move_limit(state, now)),
@@ -73,7 +73,7 @@ fn full_disks(state: &State, observed: &Observed) -> Vec<String> {
 
 /// The first few texts as one; none if there are none.
 pub(crate) fn listed(mut texts: impl Iterator<Item = String>) -> Option<String> {
-    let mut named: Vec<String> = texts.by_ref().take(ALERT_NAMED).collect();
+    let mut named: Vec<String> = texts.by_ref().take(ALERT_LISTED_NODES_MAX).collect();
     let more = texts.count();
     named.extend((more > 0).then(|| format!("and {more} more")));
     (!named.is_empty()).then(|| named.join("; "))

@@ -12,13 +12,13 @@ use crate::{
 use holdfast_types::{ClientId, DurationMs, EventId, NamespaceId, NodeId, Timestamp, limits};
 use std::collections::BTreeMap;
 
-/// The next heartbeat of a running client is due within this time: `CONFIG_CLIENT_SAYS` plus transit time.
-const CONFIG_CLIENT_DUE: DurationMs = DurationMs::from_secs(35);
+/// The next heartbeat of a running client is due within this time: `CONFIG_HEARTBEAT_INTERVAL` plus transit time.
+const CONFIG_HEARTBEAT_DEADLINE: DurationMs = DurationMs::from_secs(35);
 /// A client that promised more heartbeats is unhealthy after this much silence; one heartbeat may be lost in a leader
-/// change. Shorter than `CONFIG_CLIENT_FORGOTTEN`, so that it is noticed.
-const CONFIG_CLIENT_MISSED: DurationMs = DurationMs::from_secs(90);
+/// change. Shorter than `CONFIG_HEARTBEAT_TTL`, so that it is noticed.
+const CONFIG_HEARTBEAT_TIMEOUT: DurationMs = DurationMs::from_secs(90);
 /// The percentage of unhealthy clients with a new release that a rollout tolerates before it pauses.
-const CONFIG_UNWELL: usize = 10;
+const CONFIG_UNHEALTHY_PERCENT: usize = 10;
 
 /// The newest heartbeat of one client for one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl ClientReport {
                 && place.is_some_and(|place| names_config(state, node, place.org, &place.path))
         };
         self.stays
-            && now.since(self.at) >= CONFIG_CLIENT_MISSED
+            && now.since(self.at) >= CONFIG_HEARTBEAT_TIMEOUT
             && match self.by {
                 Actor::Node(node) => reads(node),
                 Actor::System | Actor::Token(_) | Actor::Person(_) => true,
@@ -84,7 +84,7 @@ struct Health {
 impl Health {
     /// Whether too many clients with the release are unhealthy.
     fn is_bad(&self) -> bool {
-        self.unwell * 100 > self.all * CONFIG_UNWELL
+        self.unwell * 100 > self.all * CONFIG_UNHEALTHY_PERCENT
     }
 
     fn describe(&self) -> String {
@@ -116,8 +116,8 @@ fn health(
         let is_missing = report.is_missing(state, below, now);
         let (has_it, known) = if is_missing {
             // It may have died before it could report the release. A client that was already silent did not die of it.
-            let was_there = report.at.plus(CONFIG_CLIENT_DUE) >= reached;
-            (was_there, report.at.plus(CONFIG_CLIENT_MISSED))
+            let was_there = report.at.plus(CONFIG_HEARTBEAT_DEADLINE) >= reached;
+            (was_there, report.at.plus(CONFIG_HEARTBEAT_TIMEOUT))
         } else {
             (report.event >= rollout.begun, report.at)
         };
@@ -168,7 +168,7 @@ pub fn staging(state: &State, clients: &ClientReports, now: Timestamp) -> Vec<St
             return Some(Step { command, cause, why });
         }
         let bake = rollout.now()?.bake?;
-        let listened = now.since(clients.since) >= bake.min(limits::CONFIG_CLIENT_SAYS);
+        let listened = now.since(clients.since) >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
         let is_time = now.since(rollout.since) >= bake && listened;
         let is_well = || !health(state, clients, (id, rollout), (Timestamp::ZERO, now)).is_bad();
         let why = format!("release {release} was in stage {} for {bake}", rollout.stage + 1);

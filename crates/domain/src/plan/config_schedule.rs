@@ -9,7 +9,7 @@ use crate::{
 use holdfast_types::Timestamp;
 
 /// Due changes that are published in one pass.
-const CONFIG_DUE: usize = 64;
+const CONFIG_PUBLISH_BATCH_MAX: usize = 64;
 
 /// Publishes due changes, earliest first. The decision suspends one that cannot be published, so it is requested only
 /// once. A change waits for the end of a rollout in progress.
@@ -25,5 +25,5 @@ pub fn publishing(state: &State, now: Timestamp) -> Vec<Step> {
             Command::Config(ConfigCommand::Change { change: *change, step: ChangeStep::PublishDue });
         Some(Step { command, cause, why: format!("{change} was scheduled for {at}") })
     };
-    due.filter_map(step).take(CONFIG_DUE).collect()
+    due.filter_map(step).take(CONFIG_PUBLISH_BATCH_MAX).collect()
 }

@@ -5,10 +5,10 @@
 
 use super::{
     Observed,
+    environment_inventory::{Group, Mode, Replica, Survey},
     explain::{placing_text, replica_text},
     explain_volumes::staying_text,
     fresh,
-    survey::{Group, Mode, Replica, Survey},
 };
 use crate::{
     nodes::NodeHealth,

@@ -2,13 +2,13 @@
 
 use super::{
     Observed,
+    environment_inventory::{Group, Mode, Replica, Survey},
     explain_placement::{moving_text, spare_host_lines},
     explain_volumes::{self, hand_over_text, snapshots_text, volume_lines},
     fresh,
     liveness::move_hold,
     placement::Fleet,
     rollout::{ask, short, unfinished},
-    survey::{Group, Mode, Replica, Survey},
 };
 use crate::{
     deploys::{DeployFailure, DeployKind},

@@ -4,10 +4,10 @@
 use super::{
     Difference, Observed, Severity,
     drains::Moves,
+    environment_inventory::{Group, Survey},
     placement::{Ask, Fleet},
     rollout::{ask, short},
     spare_host::shortfalls,
-    survey::{Group, Survey},
 };
 use crate::state::{Node, State};
 use holdfast_types::{EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL, labels_text, limits};

@@ -1,12 +1,12 @@
 //! Explains the waits of processes with volumes, and what is wrong with a volume, each with the way on.
 
-use super::{ALERT_NAMED, PLAN_STEPS};
+use super::{ALERT_LISTED_NODES_MAX, PLAN_STEPS};
 use super::{
     Difference, Severity,
+    environment_inventory::{Group, Survey},
     placement::Fleet,
     rollout::short,
-    sites::Sites,
-    survey::{Group, Survey},
+    volume_placement::Sites,
 };
 use crate::{
     state::{Deploy, State},
@@ -64,7 +64,7 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
         let snapshot = taken.rev().find(|it| it.before_release == Some(number))?;
         Some(format!("holdfast volumes restore {} --snapshot {}", volume.short_name(), snapshot.number))
     });
-    let commands: Vec<String> = commands.take(ALERT_NAMED).collect();
+    let commands: Vec<String> = commands.take(ALERT_LISTED_NODES_MAX).collect();
     (!commands.is_empty())
         .then(|| format!("to undo what release {number} wrote: {}", commands.join(", and ")))
 }

@@ -3,10 +3,10 @@
 
 use super::{
     PLAN_STEPS,
+    environment_inventory::{Group, Mode, Replica, Survey},
     placement::Fleet,
     rollout::{Pass, short},
-    sites::Sites,
-    survey::{Group, Mode, Replica, Survey},
+    volume_placement::Sites,
 };
 use crate::{
     InstanceCommand,

@@ -123,13 +123,13 @@ pub fn next_expiry(state: &State, observed: &Observed, now: Timestamp) -> Option
 
 /// Advances the request horizon past old requests, and past the oldest ones if there are too many.
 pub fn garbage(state: &State, now: Timestamp) -> Vec<Step> {
-    let (requests, old) = (&state.requests, now.minus(limits::REQUEST_HORIZON));
+    let (requests, old) = (&state.requests, now.minus(limits::REQUEST_ID_TTL));
     // An empty memory has nothing to forget; old ids are refused by the clock meanwhile.
     let is_due = !requests.is_empty() && old >= requests.horizon().plus(HORIZON_STEP);
     // A tenth more than needed, so that the next time is a while away.
     let is_full = requests.len() > VERDICTS;
     let left = is_full.then(|| requests.horizon_for(VERDICTS / 10 * 9)).flatten();
-    let left = left.map(|to| to.min(now.minus(limits::VERDICT_KEPT)));
+    let left = left.map(|to| to.min(now.minus(limits::VERDICT_RETENTION_MIN)));
     let to = Some(old).filter(|_| is_due).max(left);
     let Some(to) = to.filter(|to| *to > requests.horizon()) else { return Vec::new() };
     let why = format!("requests made before {to} are refused from now on");

@@ -22,7 +22,8 @@ mod alerts;
 mod config_rollouts;
 mod config_schedule;
 mod drains;
-mod edges;
+mod edge_acks;
+mod environment_inventory;
 mod explain;
 mod explain_placement;
 mod explain_volumes;
@@ -30,10 +31,9 @@ mod handover;
 mod liveness;
 pub mod placement;
 mod rollout;
-mod sites;
 pub(crate) mod spare_host;
 mod spread;
-mod survey;
+mod volume_placement;
 
 pub use crate::observed::{NodeStatus, Observed, RoleStatus};
 pub(crate) use alerts::listed;
@@ -41,12 +41,12 @@ pub use alerts::{alert, alerts};
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
 pub use drains::{Drain, drain};
-pub use edges::let_go;
+pub use edge_acks::let_go;
 pub use explain::{Difference, Severity, explain, serves, way_back};
 pub use explain_placement::{Candidate, candidates};
 pub use liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
-pub use sites::check_volumes;
+pub use volume_placement::check_volumes;
 
 use crate::{command::Command, observed::fresh};
 use holdfast_types::{DurationMs, EventId, limits};
@@ -59,7 +59,7 @@ pub const PLAN_STEPS: usize = 64;
 /// Interval between attempts to move an instance that breaks a placement rule and has no other place.
 pub const PLACEMENT_RETRY: DurationMs = DurationMs::from_secs(2);
 /// Nodes that the text of one alert names; the rest is counted.
-pub(crate) const ALERT_NAMED: usize = 5;
+pub(crate) const ALERT_LISTED_NODES_MAX: usize = 5;
 
 /// A planner's command, the event that caused it, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,11 +13,11 @@
 use super::{
     Observed, Step,
     drains::Moves,
-    edges::{Edges, edge_nodes},
+    edge_acks::{Edges, edge_nodes},
+    environment_inventory::{Available, Group, Mode, Replica, Survey},
     placement::{Ask, Fleet, Placed},
-    sites::Sites,
     spread::{crowding, turn},
-    survey::{Available, Group, Mode, Replica, Survey},
+    volume_placement::Sites,
 };
 use super::{PLACEMENT_RETRY, PLAN_STEPS};
 use crate::{DeployCommand, InstanceCommand};

@@ -1,6 +1,6 @@
 //! Which running instances break a placement rule, and which go first so that the rest stay spread.
 
-use super::survey::{Group, Replica, Survey};
+use super::environment_inventory::{Group, Replica, Survey};
 use crate::state::{InstanceState, State};
 use holdfast_types::{EnvId, InstanceId, Name, NodeId, ZONE_LABEL};
 use std::{

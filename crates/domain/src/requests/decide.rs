@@ -25,11 +25,11 @@ pub(crate) fn decide(
 
 /// Whether a fresh id is young enough to be remembered, and there is room for it.
 pub(crate) fn acceptable(state: &State, request: RequestId, context: &Context) -> Result<(), Rejection> {
-    let horizon = state.requests.horizon().max(context.now.minus(limits::REQUEST_HORIZON));
+    let horizon = state.requests.horizon().max(context.now.minus(limits::REQUEST_ID_TTL));
     if request.time() < horizon {
         return Err(Rejection::RequestExpired { request, horizon });
     }
-    if request.time() > context.now.plus(limits::REQUEST_AHEAD) {
+    if request.time() > context.now.plus(limits::REQUEST_ID_SKEW_MAX) {
         return Err(Rejection::RequestAhead { request, now: context.now });
     }
     // Only principals that fill the memory must wait for the horizon to move.

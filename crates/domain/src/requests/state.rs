@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_horizon_for_so_many_leaves_no_more_and_forgets_nothing_in_front_of_it() {
+    fn horizon_for_limit_evicts_only_older_requests() {
         let mut requests = Requests::default();
         // Five of each millisecond, in no order.
         for nth in 0..100 {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_fill_the_memory_wait_and_nobody_else() {
+    fn throttles_only_actors_that_fill_request_cache() {
         let mut requests = Requests::default();
         for nth in 0..10 {
             insert(&mut requests, id(nth, 1), asker(if nth < 8 { 1 } else { 2 }));
@@ -193,7 +193,7 @@ mod tests {
 
     /// Snapshots do not depend on the in-memory form.
     #[test]
-    fn a_snapshot_has_a_verdict_in_its_own_form() {
+    fn snapshot_format_is_independent_of_memory_layout() {
         type Stored = (Vec<(RequestId, Decided)>, Vec<(Actor, u64)>, Timestamp, Timestamp);
         let mut requests = Requests::default();
         (0..3).for_each(|nth| insert(&mut requests, id(nth, 1), asker(1)));

@@ -6,7 +6,7 @@
 use super::{KeyName, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped, listed};
 use crate::{
     command::Context,
-    config::SECRET_SEAL,
+    config::SECRET_SEAL_OVERHEAD_BYTES,
     decide::{Decision, at_most, done, missing},
     deploys::{
         DeployKind,
@@ -107,7 +107,7 @@ fn carry(state: &State, env: EnvId, base: u32, context: &Context) -> Result<Deci
 
 /// Checks the limits of a bundle.
 fn bounded(sizes: &BTreeMap<&SecretKey, usize>) -> Result<(), Rejection> {
-    let plain = |size: &usize| size.saturating_sub(SECRET_SEAL);
+    let plain = |size: &usize| size.saturating_sub(SECRET_SEAL_OVERHEAD_BYTES);
     at_most("secrets of one environment", sizes.len(), limits::SECRETS)?;
     for (name, size) in sizes {
         at_most(format!("bytes of the secret {name}"), plain(size), limits::SECRET_VALUE)?;

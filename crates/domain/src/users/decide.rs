@@ -18,7 +18,7 @@ use holdfast_types::{Name, OrgId, PersonId, Timestamp, limits};
 /// Users.
 const PEOPLE: usize = 10_000;
 /// The longest text of a password's hash.
-pub const PASSWORD_HASH: usize = 256;
+pub const PASSWORD_HASH_BYTES: usize = 256;
 
 /// Decides a command about users.
 pub(crate) fn decide(state: &State, command: &UserCommand, context: &Context) -> Result<Decision, Rejection> {
@@ -162,7 +162,7 @@ pub(crate) fn check_role(role: Role, hash: &str) -> Result<(), Rejection> {
     if matches!(role, Role::Join | Role::Node | Role::MemberJoin) {
         return Err(Rejection::Invalid { what: "the role".to_owned(), why: "is not a role of users" });
     }
-    if hash.len() > PASSWORD_HASH {
+    if hash.len() > PASSWORD_HASH_BYTES {
         return Err(Rejection::Invalid { what: "the password's hash".to_owned(), why: "is too long" });
     }
     Ok(())

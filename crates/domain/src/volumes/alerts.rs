@@ -8,7 +8,7 @@ use holdfast_types::{
 };
 
 /// How late the proof of a volume's backup may be, beyond twice its schedule.
-const VOLUME_PROOF_SLACK: DurationMs = DurationMs::from_secs(600);
+const VOLUME_VERIFY_GRACE_PERIOD: DurationMs = DurationMs::from_secs(600);
 /// How far the use of a nearly full volume must fall before its alert ends, in percent.
 const VOLUME_FULL_HYSTERESIS_PERCENT: u64 = 2;
 
@@ -93,6 +93,6 @@ impl Volume {
         let began = self.ready?.max(self.scheduled);
         let since = self.last_proven().map_or(began, |backup| backup.at.max(began));
         let round = policy.every.as_ms().saturating_add(policy.verify_interval().as_ms());
-        Some(since.plus(DurationMs::from_ms(round.saturating_mul(2))).plus(VOLUME_PROOF_SLACK))
+        Some(since.plus(DurationMs::from_ms(round.saturating_mul(2))).plus(VOLUME_VERIFY_GRACE_PERIOD))
     }
 }

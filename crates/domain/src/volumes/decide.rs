@@ -163,7 +163,9 @@ fn grow(state: &State, id: VolumeId, size: ByteSize, rooms: &Rooms) -> Result<De
 /// The restore that still reads a snapshot of a volume: that with this number, or any.
 fn reader(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
     let reads = |other: &Volume| match other.origin {
-        Origin::Snapshot { volume, number } => volume == id && snapshot.is_none_or(|asked| asked == number),
+        Origin::Snapshot { volume, number } => {
+            volume == id && snapshot.is_none_or(|requested| requested == number)
+        }
         _ => false,
     };
     let mut others = state.volumes.on_node(state.volumes.get(id)?.node);
@@ -213,8 +215,9 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
         }
         Task::Verify => "a verification".to_owned(),
     };
-    let asked = VolumeEvent::TaskRequested { volume: id, number: volume.last_task.saturating_add(1), task };
-    Ok(decided(state, volume.env, vec![asked], format!("requested {what} of volume {name}")))
+    let requested =
+        VolumeEvent::TaskRequested { volume: id, number: volume.last_task.saturating_add(1), task };
+    Ok(decided(state, volume.env, vec![requested], format!("requested {what} of volume {name}")))
 }
 
 pub(super) fn restoring(volume: &Volume, restore: VolumeId) -> Rejection {

@@ -11,16 +11,16 @@
 //! Invariant `one_writer`: a plan names one writer of a volume at most, and none of a fenced one.
 
 pub(crate) mod alerts;
+mod capacity;
 pub(crate) mod decide;
 pub(crate) mod plans;
 mod report;
 mod restore;
-mod room;
 pub(crate) mod state;
 
+pub use capacity::{Rooms, room};
 pub use decide::deletion;
 pub use restore::{Loss, Restoration, Restore, Source};
-pub use room::{Rooms, room};
 pub use state::{Store, Volume, Volumes};
 
 use crate::{

@@ -122,7 +122,7 @@ impl Volume {
 
     /// The number of the task that a recent request asked for.
     pub fn task_of(&self, request: RequestId) -> Option<u64> {
-        self.asked.iter().find(|(_, asked)| **asked == request).map(|(number, _)| *number)
+        self.asked.iter().find(|(_, request_id)| **request_id == request).map(|(number, _)| *number)
     }
 }
 

@@ -1,11 +1,11 @@
 //! What the log notes of its backups: only from the platform itself, bounded, and only what is news.
 
-use crate::world::World;
+use crate::sim_cluster::SimCluster;
 use holdfast_domain::{Actor, BackupNote, BackupStep, Command, Event, Handled, Rejection};
 use holdfast_types::{EventId, TokenId, limits};
 
-fn note(world: &mut World, note: BackupNote) -> Vec<Event> {
-    world.ok(Command::Backup(note))
+fn note(sim: &mut SimCluster, note: BackupNote) -> Vec<Event> {
+    sim.ok(Command::Backup(note))
 }
 
 fn made(event: u64) -> BackupNote {
@@ -13,41 +13,41 @@ fn made(event: u64) -> BackupNote {
 }
 
 #[test]
-fn what_came_of_backups_is_in_the_state_for_whoever_leads_next() {
-    let mut world = World::new();
-    assert_eq!(note(&mut world, made(1)).len(), 1);
+fn backup_results_persist_for_next_leader() {
+    let mut sim = SimCluster::new();
+    assert_eq!(note(&mut sim, made(1)).len(), 1);
     let drilled = BackupNote::Drilled { id: "b1".into(), event: EventId::new(2), fingerprint: "ab".into() };
-    note(&mut world, drilled);
-    let backups = &world.state.backups;
-    assert_eq!(backups.made.as_ref().map(|made| (made.event, made.at)), Some((EventId::new(1), world.now)));
+    note(&mut sim, drilled);
+    let backups = &sim.state.backups;
+    assert_eq!(backups.made.as_ref().map(|made| (made.event, made.at)), Some((EventId::new(1), sim.now)));
     assert_eq!(backups.drilled.as_ref().map(|drilled| drilled.id.as_str()), Some("b1"));
 
     let step = BackupStep::Archive;
-    assert!(note(&mut world, BackupNote::Recovered { step }).is_empty(), "it had not failed");
-    note(&mut world, BackupNote::Failed { step, why: "gone".into() });
-    assert!(world.state.backups.is_failing(step));
-    assert_eq!(note(&mut world, BackupNote::Recovered { step }).len(), 1);
-    assert!(!world.state.backups.is_failing(step));
-    let failed = &world.state.backups.failed[&step];
-    assert_eq!((failed.why.as_str(), failed.over), ("gone", Some(world.now)), "it is remembered");
+    assert!(note(&mut sim, BackupNote::Recovered { step }).is_empty(), "it had not failed");
+    note(&mut sim, BackupNote::Failed { step, why: "gone".into() });
+    assert!(sim.state.backups.is_failing(step));
+    assert_eq!(note(&mut sim, BackupNote::Recovered { step }).len(), 1);
+    assert!(!sim.state.backups.is_failing(step));
+    let failed = &sim.state.backups.failed[&step];
+    assert_eq!((failed.why.as_str(), failed.over), ("gone", Some(sim.now)), "it is remembered");
 
     // A backup that is made says itself that it works again.
-    note(&mut world, BackupNote::Failed { step: BackupStep::Backup, why: "gone".into() });
-    note(&mut world, made(9));
-    assert!(!world.state.backups.is_failing(BackupStep::Backup));
+    note(&mut sim, BackupNote::Failed { step: BackupStep::Backup, why: "gone".into() });
+    note(&mut sim, made(9));
+    assert!(!sim.state.backups.is_failing(BackupStep::Backup));
 }
 
 #[test]
-fn nobody_else_notes_backups_and_no_note_is_long() {
-    let mut world = World::new();
+fn backup_records_are_platform_only_and_bounded() {
+    let mut sim = SimCluster::new();
     let command = Command::Backup(made(1));
     let token = Actor::Token(TokenId::from_u128(1));
-    match world.submit_as(token, &command, None, None) {
+    match sim.submit_as(token, &command, None, None) {
         Handled::Decided { events, .. } => assert!(events.is_empty(), "{events:?}"),
         other => panic!("{other:?}"),
     }
-    assert!(world.state.backups.made.is_none());
-    let why = "x".repeat(limits::BACKUP_TEXT + 1);
+    assert!(sim.state.backups.made.is_none());
+    let why = "x".repeat(limits::BACKUP_TEXT_CHARS + 1);
     let long = Command::Backup(BackupNote::Failed { step: BackupStep::Drill, why });
-    assert!(matches!(world.submit(long), Err(Rejection::TooMany { .. })));
+    assert!(matches!(sim.submit(long), Err(Rejection::TooMany { .. })));
 }

@@ -1,11 +1,11 @@
 //! The stored form: every variant survives it, and what an earlier release wrote is still read.
 
-mod places;
+mod variant_indexes;
 
-use self::places::place;
+use self::variant_indexes::place;
 use crate::{
     channels, format_2,
-    world::{image, manifest, name},
+    sim_cluster::{image, manifest, name},
 };
 use holdfast_domain::{
     Actor, BackupNote, BackupStep, Confirmation, Confirmed, DeployFailure, DeployKind, Done, Envelope, Event,
@@ -385,7 +385,7 @@ fn of_platform() -> Vec<Event> {
     let token = TokenId::from_u128(10);
     let at = Timestamp::from_ms(1_800_000_000_000);
     let mut declared = manifest("shop", "1.4", &[("web", 2, 64), ("worker", 1, 32)], Some("shop.example"));
-    declared.deploy.stable = holdfast_types::limits::DEPLOY_STABLE;
+    declared.deploy.stable = holdfast_types::limits::DEPLOY_MIN_HEALTHY_TIME;
     let capacity = Capacity { memory: ByteSize::from_mib(512), cpu: MilliCpu::new(1500) };
     let address: Ipv6Addr = "fd00::7".parse().expect("an address");
     let roles = BTreeSet::from([NodeRole::Agent, NodeRole::Edge]);
@@ -492,7 +492,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::certificates::events());
     events.extend(crate::http_routes::events());
     events.extend(crate::network::events_of_hosts());
-    events.extend(crate::volumes::stored::events());
+    events.extend(crate::volumes::event_encoding::events());
     events
 }
 
@@ -519,7 +519,7 @@ const VARIANTS: usize = 63;
 const BEGAN_WITH: usize = 33;
 
 #[test]
-fn every_variant_survives_its_stored_form() {
+fn every_variant_round_trips() {
     let seen: BTreeSet<usize> = every_event().iter().map(place).collect();
     assert_eq!(seen, (0..VARIANTS).collect(), "every variant is tried");
     for envelope in envelopes() {
@@ -531,7 +531,7 @@ fn every_variant_survives_its_stored_form() {
 }
 
 #[test]
-fn kinds_tell_variants_apart() {
+fn variant_kinds_are_unique() {
     let kinds: BTreeSet<&str> = every_event().iter().map(Event::kind).collect();
     // Changes of instances, what is noted of backups, and what happens to configuration, to webhooks and to
     // secrets have a kind each.
@@ -548,15 +548,15 @@ fn kinds_tell_variants_apart() {
             + 8
             + 5
             + 1
-            + (crate::loss::events().len() - 1)
+            + (crate::node_loss::events().len() - 1)
             // Alerts of volumes have the two kinds that all alerts have.
-            + (crate::volumes::stored::events().len() - 3)
+            + (crate::volumes::event_encoding::events().len() - 3)
     );
     assert!(Config::KINDS.iter().all(|kind| kinds.contains(kind)));
 }
 
 #[test]
-fn a_newer_format_and_broken_bytes_are_told_apart() {
+fn distinguishes_newer_format_from_corrupt_bytes() {
     let envelope = envelopes().remove(0);
     let mut bytes = codec::encode(&envelope);
     bytes[0] = 2;
@@ -608,14 +608,14 @@ pub fn is_still_read(file: &str, began: &[Envelope]) -> BTreeSet<usize> {
 
 /// Written by the release that began format 1.
 #[test]
-fn what_format_1_wrote_is_still_read() {
+fn decodes_format_1() {
     let seen = is_still_read("events-v1", &[]);
     assert_eq!(seen, (0..BEGAN_WITH).collect(), "the file has every variant that format 1 began with");
 }
 
 /// Written when members came to format 1, with the role of their join tokens.
 #[test]
-fn what_format_1_wrote_of_members_is_still_read() {
+fn decodes_format_1_members() {
     let is_theirs = |event: &Event| {
         let of_people = of_people().contains(event);
         (BEGAN_WITH..36).contains(&place(event)) && !of_people
@@ -629,7 +629,7 @@ fn what_format_1_wrote_of_members_is_still_read() {
 
 /// Written when what the server notes of its backups came to format 1.
 #[test]
-fn what_format_1_wrote_of_backups_is_still_read() {
+fn decodes_format_1_backups() {
     let is_theirs = |envelope: &Envelope| matches!(envelope.event, Event::BackupNoted { .. });
     let began: Vec<Envelope> = envelopes().into_iter().filter(is_theirs).collect();
     let seen = is_still_read("events-v1-backups", &began);
@@ -638,7 +638,7 @@ fn what_format_1_wrote_of_backups_is_still_read() {
 
 /// Written when adoption came to format 1.
 #[test]
-fn what_format_1_wrote_of_adoption_is_still_read() {
+fn decodes_format_1_adoption() {
     let is_one = |envelope: &Envelope| matches!(envelope.event, Event::ClusterAdopted { .. });
     let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
     assert_eq!(is_still_read("events-v1-adoption", &began), [37].into());
@@ -646,7 +646,7 @@ fn what_format_1_wrote_of_adoption_is_still_read() {
 
 /// Written when more roles of people came to format 1.
 #[test]
-fn what_format_1_wrote_of_roles_is_still_read() {
+fn decodes_format_1_roles() {
     let is_one = |envelope: &Envelope| match &envelope.event {
         Event::TokenCreated { role, .. } => LATER_ROLES.contains(role),
         _ => false,
@@ -657,7 +657,7 @@ fn what_format_1_wrote_of_roles_is_still_read() {
 
 /// Written when people who log in came to format 1.
 #[test]
-fn what_format_1_wrote_of_people_is_still_read() {
+fn decodes_format_1_users() {
     let theirs = of_people();
     let began: Vec<Envelope> =
         envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
@@ -667,7 +667,7 @@ fn what_format_1_wrote_of_people_is_still_read() {
 
 /// Written when deletions came to format 1.
 #[test]
-fn what_format_1_wrote_of_deletions_is_still_read() {
+fn decodes_format_1_deletions() {
     let is_theirs = |envelope: &Envelope| of_deletions().contains(&envelope.event);
     let began: Vec<Envelope> = envelopes().into_iter().filter(is_theirs).collect();
     assert_eq!(is_still_read("events-v1-deletions", &began), [13, 43, 44, 45, 46].into());
@@ -675,7 +675,7 @@ fn what_format_1_wrote_of_deletions_is_still_read() {
 
 /// Written when configuration came to format 1.
 #[test]
-fn what_format_1_wrote_of_configuration_is_still_read() {
+fn decodes_format_1_configuration() {
     let theirs = of_config();
     let is_one = |envelope: &Envelope| theirs.contains(&envelope.event);
     let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
@@ -684,7 +684,7 @@ fn what_format_1_wrote_of_configuration_is_still_read() {
 
 /// Written when logins by way of a provider came to format 1.
 #[test]
-fn what_format_1_wrote_of_identities_is_still_read() {
+fn decodes_format_1_identities() {
     let theirs = of_identities();
     let began: Vec<Envelope> =
         envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
@@ -693,7 +693,7 @@ fn what_format_1_wrote_of_identities_is_still_read() {
 
 /// Written when releases that go out in stages came to format 1.
 #[test]
-fn what_format_1_wrote_of_stages_is_still_read() {
+fn decodes_format_1_stages() {
     let theirs = of_stages();
     let began: Vec<Envelope> =
         envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
@@ -702,7 +702,7 @@ fn what_format_1_wrote_of_stages_is_still_read() {
 
 /// Written when those who write in a namespace came to format 1.
 #[test]
-fn what_format_1_wrote_of_writers_is_still_read() {
+fn decodes_format_1_writers() {
     let theirs = of_writers();
     let began: Vec<Envelope> =
         envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
@@ -711,7 +711,7 @@ fn what_format_1_wrote_of_writers_is_still_read() {
 
 /// Written when webhooks came to format 1.
 #[test]
-fn what_format_1_wrote_of_webhooks_is_still_read() {
+fn decodes_format_1_webhooks() {
     let is_one = |envelope: &Envelope| matches!(envelope.event, Event::Webhook(_));
     let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
     assert_eq!(is_still_read("events-v1-webhooks", &began), [50].into());
@@ -719,7 +719,7 @@ fn what_format_1_wrote_of_webhooks_is_still_read() {
 
 /// Written when secrets came to format 1.
 #[test]
-fn what_format_1_wrote_of_secrets_is_still_read() {
+fn decodes_format_1_secrets() {
     let theirs = of_secrets();
     let began: Vec<Envelope> =
         envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
@@ -728,7 +728,7 @@ fn what_format_1_wrote_of_secrets_is_still_read() {
 
 /// Written when corrections of the log's time came to format 1.
 #[test]
-fn what_format_1_wrote_of_corrections_is_still_read() {
+fn decodes_format_1_corrections() {
     let is_one = |envelope: &Envelope| matches!(envelope.event, Event::ClockCorrected { .. });
     let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
     assert_eq!(is_still_read("events-v1-correction", &began), [52].into());

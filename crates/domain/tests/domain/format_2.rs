@@ -2,7 +2,7 @@
 
 use crate::{
     codec::{envelopes, is_still_read},
-    world::{image, manifest, name},
+    sim_cluster::{image, manifest, name},
 };
 use holdfast_domain::{Envelope, Event, registries::RegistryEvent};
 use holdfast_types::{
@@ -13,7 +13,7 @@ use holdfast_types::{
 /// What only members that read format 2 are sent.
 pub fn events() -> Vec<Event> {
     let mut declared = manifest("shop", "1.5", &[("web", 2, 64)], None);
-    declared.deploy.stable = holdfast_types::limits::DEPLOY_STABLE;
+    declared.deploy.stable = holdfast_types::limits::DEPLOY_MIN_HEALTHY_TIME;
     declared.network.allow_from = ["blog/prod".parse().expect("an environment")].into();
     let web = declared.processes.get_mut(&name("web")).expect("it is there");
     web.stop_signal = Some("SIGRTMIN+3".parse().expect("a signal"));
@@ -39,7 +39,7 @@ pub fn events() -> Vec<Event> {
 
 /// Written when format 2 began.
 #[test]
-fn what_format_2_began_with_is_still_read() {
+fn decodes_initial_format_2() {
     let theirs = events();
     let began: Vec<Envelope> =
         envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();

@@ -2,7 +2,7 @@
 
 use crate::{
     codec::{envelopes, is_still_read},
-    world::{World, image, manifest, name},
+    sim_cluster::{SimCluster, image, manifest, name},
 };
 use holdfast_domain::{
     Command, DeployCommand, Envelope, Event, Ports, Rejection, node_plans::edge_plan, state::Org,
@@ -35,7 +35,7 @@ pub fn events() -> Vec<Event> {
 
 /// Written when format 4 began.
 #[test]
-fn the_first_events_of_http_routes_are_still_read() {
+fn decodes_initial_http_route_events() {
     let ours = events();
     let began: Vec<Envelope> =
         envelopes().into_iter().filter(|envelope| ours.contains(&envelope.event)).collect();
@@ -52,34 +52,34 @@ fn app(app: &str, mode: RouteMode, route: &str) -> Manifest {
     manifest
 }
 
-fn apply(world: &mut World, org: OrgId, manifest: Manifest, ports: Ports) -> Result<(), Rejection> {
+fn apply(sim: &mut SimCluster, org: OrgId, manifest: Manifest, ports: Ports) -> Result<(), Rejection> {
     let (image, env, manifest) = (image(&manifest.image.reference), name("prod"), Box::new(manifest));
-    world.submit(Command::Deploy(DeployCommand::Apply { org, env, manifest, image, ports })).map(drop)
+    sim.submit(Command::Deploy(DeployCommand::Apply { org, env, manifest, image, ports })).map(drop)
 }
 
-fn world() -> World {
-    let mut world = World::new();
-    world.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(4096));
-    world
+fn sim() -> SimCluster {
+    let mut sim = SimCluster::new();
+    sim.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(4096));
+    sim
 }
 
 /// Lets planners and agents work until nothing changes. `each` sees the routes of edges after every round.
-fn settle(world: &mut World, mut each: impl FnMut(&World, Vec<EdgeRoute>)) {
+fn settle(sim: &mut SimCluster, mut each: impl FnMut(&SimCluster, Vec<EdgeRoute>)) {
     for _ in 0..30 {
-        world.lease_all();
-        world.plan();
-        world.agents(&mut |_, _| Change::Ready);
-        world.wait(DurationMs::from_ms(500));
-        each(world, edge_plan(&world.state, "test").routes.into_values().collect());
+        sim.lease_all();
+        sim.plan();
+        sim.agents(&mut |_, _| Change::Ready);
+        sim.wait(DurationMs::from_ms(500));
+        each(sim, edge_plan(&sim.state, "test").routes.into_values().collect());
     }
 }
 
 #[test]
-fn an_org_shares_hosts_by_path_and_wildcard_and_two_orgs_share_none() {
+fn hosts_are_shared_within_org_but_not_across_orgs() {
     use RouteMode::{Http, Tls};
-    let mut world = world();
-    let (ours, theirs) = (world.org, OrgId::from_u128(99));
-    world.state.orgs.insert(theirs, Org { name: name("other"), sequence: 1 });
+    let mut sim = sim();
+    let (ours, theirs) = (sim.org, OrgId::from_u128(99));
+    sim.state.orgs.insert(theirs, Org { name: name("other"), sequence: 1 });
     let cases = [
         (ours, Http, "shop.example", true),
         (ours, Http, "shop.example/api", true),
@@ -95,24 +95,24 @@ fn an_org_shares_hosts_by_path_and_wildcard_and_two_orgs_share_none() {
         (ours, Http, "*.blog.example", false),
     ];
     for (nth, (org, mode, route, is_free)) in cases.into_iter().enumerate() {
-        let outcome = apply(&mut world, org, app(&format!("app{nth}"), mode, route), Ports::default());
+        let outcome = apply(&mut sim, org, app(&format!("app{nth}"), mode, route), Ports::default());
         let expected = if is_free { Ok(()) } else { Err(Rejection::RouteTaken { route: route.into() }) };
         assert_eq!(outcome, expected, "{mode:?} {route}");
     }
 }
 
 #[test]
-fn other_limits_reach_edges_in_a_new_plan_and_replace_no_instance() {
-    let mut world = world();
+fn limit_change_updates_edges_without_replacing_instances() {
+    let mut sim = sim();
     let mut manifest = app("shop", RouteMode::Http, "shop.example");
     manifest.processes.values_mut().for_each(|process| process.ports[0].protocol = Some(HttpVersion::Http2));
-    world.apply(manifest.clone()).expect("applied");
-    settle(&mut world, |_, _| ());
-    let before = edge_plan(&world.state, "test");
+    sim.apply(manifest.clone()).expect("applied");
+    settle(&mut sim, |_, _| ());
+    let before = edge_plan(&sim.state, "test");
     manifest.routes[0].http.max_body = ByteSize::from_mib(1);
-    world.apply(manifest.clone()).expect("applied");
-    settle(&mut world, |_, _| ());
-    let after = edge_plan(&world.state, "test");
+    sim.apply(manifest.clone()).expect("applied");
+    settle(&mut sim, |_, _| ());
+    let after = edge_plan(&sim.state, "test");
     assert!(after.generation > before.generation);
     let [was, is] = [before, after].map(|plan| plan.routes.into_values().next().expect("a route"));
     assert_eq!((is.http, &is.backends), (manifest.routes[0].http, &was.backends));
@@ -120,57 +120,57 @@ fn other_limits_reach_edges_in_a_new_plan_and_replace_no_instance() {
 }
 
 #[test]
-fn a_host_changes_its_mode_and_no_instance_is_spoken_to_in_the_other_one() {
-    let mut world = world();
+fn host_mode_change_never_routes_to_old_mode_instances() {
+    let mut sim = sim();
     for (nth, mode) in [RouteMode::Tls, RouteMode::Http, RouteMode::Tls].into_iter().enumerate() {
-        world.apply(app("shop", mode, "shop.example")).expect("applied");
+        sim.apply(app("shop", mode, "shop.example")).expect("applied");
         if mode == RouteMode::Http {
-            settle(&mut world, |world, routes| {
+            settle(&mut sim, |sim, routes| {
                 let has_tls =
                     |route: &EdgeRoute| route.matches.mode() == RouteMode::Tls && !route.backends.is_empty();
                 assert!(routes.iter().any(has_tls), "the old instances serve until there is a certificate");
-                assert!(world.state.envs[&world.env("shop", "prod")].rolling.is_some());
+                assert!(sim.state.envs[&sim.env("shop", "prod")].rolling.is_some());
             });
-            crate::certificates::upload(&mut world, 1, &["shop.example"], 90);
+            crate::certificates::upload(&mut sim, 1, &["shop.example"], 90);
         }
-        settle(&mut world, |world, routes| {
+        settle(&mut sim, |sim, routes| {
             assert!(nth == 0 || routes.iter().any(|route| !route.backends.is_empty()), "nothing serves");
             for (route, backend) in
                 routes.iter().flat_map(|route| route.backends.iter().map(move |b| (route, b)))
             {
-                let release = &world.state.releases[&world.state.instances[&backend.instance].release];
+                let release = &sim.state.releases[&sim.state.instances[&backend.instance].release];
                 assert_eq!(release.manifest.routes[0].mode, Some(route.matches.mode()));
             }
         });
-        let modes: Vec<_> = world.state.routes.values().map(|route| route.matches.mode()).collect();
+        let modes: Vec<_> = sim.state.routes.values().map(|route| route.matches.mode()).collect();
         assert_eq!(modes, [mode]);
     }
 }
 
 #[test]
 fn http_routes_wait_until_servers_and_edges_are_upgraded() {
-    let mut world = world();
-    let (org, manifest) = (world.org, app("shop", RouteMode::Http, "shop.example"));
+    let mut sim = sim();
+    let (org, manifest) = (sim.org, app("shop", RouteMode::Http, "shop.example"));
     let old_edge = Ports { without_http: Some(name("two")), ..Ports::default() };
-    let refused = apply(&mut world, org, manifest.clone(), old_edge);
+    let refused = apply(&mut sim, org, manifest.clone(), old_edge);
     assert_eq!(refused, Err(Rejection::EdgeNotUpgraded { node: name("two") }));
-    world.state.format = 3;
-    assert_eq!(apply(&mut world, org, manifest, Ports::default()), Err(Rejection::NotUpgraded));
+    sim.state.format = 3;
+    assert_eq!(apply(&mut sim, org, manifest, Ports::default()), Err(Rejection::NotUpgraded));
 }
 
 #[test]
-fn a_new_route_takes_requests_from_a_wider_one_with_its_first_backend() {
-    let mut world = world();
-    world.apply(app("shop", RouteMode::Http, "*.shop.example")).expect("applied");
-    settle(&mut world, |_, _| ());
-    world.apply(app("api", RouteMode::Http, "a.shop.example/api")).expect("applied");
-    let count = |world: &World| edge_plan(&world.state, "test").routes.len();
-    assert_eq!(count(&world), 1);
-    settle(&mut world, |_, routes| assert!(routes.iter().all(|route| !route.backends.is_empty())));
-    world.ok(Command::Deploy(DeployCommand::Scale {
-        env: world.env("api", "prod"),
+fn new_route_overrides_wider_one_once_it_has_a_backend() {
+    let mut sim = sim();
+    sim.apply(app("shop", RouteMode::Http, "*.shop.example")).expect("applied");
+    settle(&mut sim, |_, _| ());
+    sim.apply(app("api", RouteMode::Http, "a.shop.example/api")).expect("applied");
+    let count = |sim: &SimCluster| edge_plan(&sim.state, "test").routes.len();
+    assert_eq!(count(&sim), 1);
+    settle(&mut sim, |_, routes| assert!(routes.iter().all(|route| !route.backends.is_empty())));
+    sim.ok(Command::Deploy(DeployCommand::Scale {
+        env: sim.env("api", "prod"),
         process: name("web"),
         replicas: 0,
     }));
-    settle(&mut world, |world, _| assert_eq!(count(world), 2, "its requests are not the wildcard's"));
+    settle(&mut sim, |sim, _| assert_eq!(count(sim), 2, "its requests are not the wildcard's"));
 }

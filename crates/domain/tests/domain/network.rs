@@ -1,6 +1,6 @@
 //! Prefixes of nodes, and what their plans say about other hosts.
 
-use crate::world::{World, manifest, name};
+use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     Addressing, ClusterCommand, Command, Event, NewToken, NodeCommand, Rejection, State,
     node_plans::node_plan, overlay::OverlayCommand,
@@ -23,28 +23,28 @@ pub fn events() -> Vec<Event> {
     vec![Event::PrefixesAssigned { ranges, ipv4: vec![(NodeId::from_u128(9), net("10.64.4.0/22"))] }]
 }
 
-fn upgraded() -> World {
-    let mut world = World::new();
-    let _already = world.submit(Command::Cluster(ClusterCommand::RaiseFormat { format: 4 }));
-    assert!(world.state.format >= 4);
-    world
+fn upgraded() -> SimCluster {
+    let mut sim = SimCluster::new();
+    let _already = sim.submit(Command::Cluster(ClusterCommand::RaiseFormat { format: 4 }));
+    assert!(sim.state.format >= 4);
+    sim
 }
 
 /// Enrols an agent that never runs anything, and returns its prefixes.
 fn join(
-    world: &mut World,
+    sim: &mut SimCluster,
     text: &str,
     ranges: Ranges,
     networks: &[&str],
 ) -> Result<Vec<IpPrefix>, Rejection> {
     let mut hash = [7; 32];
-    hash[..8].copy_from_slice(&world.state.head.get().to_be_bytes());
+    hash[..8].copy_from_slice(&sim.state.head.get().to_be_bytes());
     let token = NewToken { name: name(text), hash, expires: None };
-    let events = world.ok(Command::Node(NodeCommand::CreateJoin { token }));
+    let events = sim.ok(Command::Node(NodeCommand::CreateJoin { token }));
     let Event::TokenCreated { token: join, .. } = events[0] else { panic!("a token") };
     let host_networks = Some(networks.iter().map(|text| (net(text), "on eth0".to_owned())).collect());
     hash[31] = 8;
-    world.submit(Command::Node(NodeCommand::Enrol {
+    sim.submit(Command::Node(NodeCommand::Enrol {
         addressing: Addressing { ranges, host_networks },
         join,
         name: name(text),
@@ -53,65 +53,65 @@ fn join(
         labels: Default::default(),
         credential: hash,
     }))?;
-    Ok(world.state.nodes[&world.node_named(text)].prefixes())
+    Ok(sim.state.nodes[&sim.node_named(text)].prefixes())
 }
 
-fn remove(world: &mut World, text: &str) {
-    let node = world.node_named(text);
-    world.disable(node).expect("disabled");
-    world.remove(node, &[]).expect("removed");
+fn remove(sim: &mut SimCluster, text: &str) {
+    let node = sim.node_named(text);
+    sim.disable(node).expect("disabled");
+    sim.remove(node, &[]).expect("removed");
 }
 
 #[test]
 fn prefixes_come_from_the_recorded_ranges_and_are_never_reused() {
-    let (mut world, unset) = (upgraded(), Ranges::default());
+    let (mut sim, unset) = (upgraded(), Ranges::default());
     let ranges = Ranges { ipv4: Some(net("10.9.0.0/20")), ipv6: Some(net("fd12::/62")) };
-    let mut all = join(&mut world, "a", ranges, &[]).expect("enrolled");
+    let mut all = join(&mut sim, "a", ranges, &[]).expect("enrolled");
     assert_eq!(all.len(), 1, "one host needs no IPv4 prefix");
-    all.extend(join(&mut world, "b", unset, &[]).expect("enrolled"));
-    all.extend(world.state.nodes[&world.node_named("a")].ipv4);
-    remove(&mut world, "b");
+    all.extend(join(&mut sim, "b", unset, &[]).expect("enrolled"));
+    all.extend(sim.state.nodes[&sim.node_named("a")].ipv4);
+    remove(&mut sim, "b");
     for text in ["c", "d"] {
-        all.extend(join(&mut world, text, unset, &[]).expect("enrolled"));
+        all.extend(join(&mut sim, text, unset, &[]).expect("enrolled"));
     }
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 8);
     assert!(
         all.iter().all(|one| [ranges.ipv4, ranges.ipv6].iter().flatten().any(|range| range.overlaps(*one)))
     );
-    let full = join(&mut world, "e", unset, &[]).expect_err("four were assigned").to_string();
+    let full = join(&mut sim, "e", unset, &[]).expect_err("four were assigned").to_string();
     assert!(full.contains("10.9.0.0/20 has no free prefix") && full.contains("--ipv4-range"), "{full}");
     let wider = Ranges { ipv4: Some(net("10.9.0.0/16")), ipv6: None };
-    let full = join(&mut world, "e", wider, &[]).expect_err("four were assigned").to_string();
+    let full = join(&mut sim, "e", wider, &[]).expect_err("four were assigned").to_string();
     assert!(full.contains("fd12::/62 has no free prefix") && full.contains("--ipv6-range"), "{full}");
 
-    let before = world.state.nodes.clone();
-    let prefixes = join(&mut world, "e", Ranges { ipv6: Some(net("fd13::/48")), ..wider }, &[]);
+    let before = sim.state.nodes.clone();
+    let prefixes = join(&mut sim, "e", Ranges { ipv6: Some(net("fd13::/48")), ..wider }, &[]);
     assert_eq!(prefixes.expect("enrolled")[1], net("10.9.16.0/22"));
-    assert!(before.iter().all(|(id, node)| world.state.nodes[id].prefixes() == node.prefixes()));
+    assert!(before.iter().all(|(id, node)| sim.state.nodes[id].prefixes() == node.prefixes()));
 }
 
 #[test]
 fn a_host_whose_network_overlaps_is_refused_with_the_cause() {
-    let (mut world, unset) = (upgraded(), Ranges::default());
-    join(&mut world, "a", unset, &["10.0.0.0/8"]).expect("the first host is not affected by a default");
-    let prefixes = join(&mut world, "b", unset, &["10.0.0.0/8"]).expect("another default is taken");
+    let (mut sim, unset) = (upgraded(), Ranges::default());
+    join(&mut sim, "a", unset, &["10.0.0.0/8"]).expect("the first host is not affected by a default");
+    let prefixes = join(&mut sim, "b", unset, &["10.0.0.0/8"]).expect("another default is taken");
     assert_eq!(prefixes[1], net("172.24.4.0/22"));
-    let refused = join(&mut world, "c", unset, &["172.25.3.0/24"]).expect_err("it overlaps").to_string();
+    let refused = join(&mut sim, "c", unset, &["172.25.3.0/24"]).expect_err("it overlaps").to_string();
     assert!(refused.contains("172.24.0.0/14 overlaps with 172.25.3.0/24 (on eth0)"), "{refused}");
     let other = Ranges { ipv4: Some(net("10.9.0.0/16")), ipv6: Some(net("fd12::/48")) };
-    let refused = join(&mut world, "c", other, &["172.24.5.0/24"]).expect_err("it overlaps").to_string();
+    let refused = join(&mut sim, "c", other, &["172.24.5.0/24"]).expect_err("it overlaps").to_string();
     assert!(refused.contains("172.24.4.0/22 of node b overlaps with 172.24.5.0/24"), "{refused}");
-    let refused = join(&mut world, "c", other, &["fd12:0:0:7::/64"]).expect_err("it overlaps").to_string();
+    let refused = join(&mut sim, "c", other, &["fd12:0:0:7::/64"]).expect_err("it overlaps").to_string();
     assert!(refused.contains("--ipv6-range"), "{refused}");
-    join(&mut world, "c", other, &["172.25.3.0/24"]).expect("no prefix is in it");
+    join(&mut sim, "c", other, &["172.25.3.0/24"]).expect("no prefix is in it");
 }
 
-fn settle(world: &mut World) {
+fn settle(sim: &mut SimCluster) {
     for _ in 0..20 {
-        world.lease_all();
-        world.agents(&mut |_, _| Change::Ready);
-        world.plan();
-        world.wait(DurationMs::from_secs(2));
+        sim.lease_all();
+        sim.agents(&mut |_, _| Change::Ready);
+        sim.plan();
+        sim.wait(DurationMs::from_secs(2));
     }
 }
 
@@ -130,10 +130,10 @@ fn plan(state: &State, node: NodeId) -> NodePlan {
 }
 
 /// Replays the log. A plan that changes must get a new generation, and other nodes cause one only if it changes.
-fn assert_generations_follow_content(world: &World) {
+fn assert_generations_follow_content(sim: &SimCluster) {
     let content = |plan: NodePlan| (plan.instances, plan.allowed, plan.remote);
     let mut state = State::default();
-    for envelope in &world.log {
+    for envelope in &sim.log {
         let before = state.clone();
         state.apply(envelope);
         for (id, node) in state.nodes.iter().filter(|(id, _)| before.nodes.contains_key(*id)) {
@@ -155,94 +155,88 @@ fn assert_generations_follow_content(world: &World) {
 }
 
 #[test]
-fn a_plan_names_related_instances_and_changes_only_with_them() {
-    let mut world = upgraded();
+fn plan_lists_related_instances_and_changes_only_with_them() {
+    let mut sim = upgraded();
     let [a, b, c, d] = [("a", "x"), ("b", "x"), ("c", "y"), ("d", "z")].map(|(text, rack)| {
-        let node = world.node(text, &[NodeRole::Agent], ByteSize::from_mib(1024));
+        let node = sim.node(text, &[NodeRole::Agent], ByteSize::from_mib(1024));
         let set = [(name("rack"), rack.parse().expect("a value"))].into();
-        world.ok(Command::Node(NodeCommand::Configure {
-            node,
-            set,
-            remove: [].into(),
-            drain_parallel: None,
-        }));
-        crate::overlay::announce(&mut world, node, text.parse().expect("one letter"), 51820)
+        sim.ok(Command::Node(NodeCommand::Configure { node, set, remove: [].into(), drain_parallel: None }));
+        crate::overlay::announce(&mut sim, node, text.parse().expect("one letter"), 51820)
             .expect("announced");
         node
     });
-    let deploy = |world: &mut World, manifest| {
-        world.apply(manifest).expect("applied");
-        settle(world);
+    let deploy = |sim: &mut SimCluster, manifest| {
+        sim.apply(manifest).expect("applied");
+        settle(sim);
     };
     // The grant is older than its client.
-    deploy(&mut world, app("db", "1", ("y", 1), &["shop/prod"]));
-    deploy(&mut world, app("shop", "1", ("x", 2), &[]));
-    deploy(&mut world, app("blog", "1", ("z", 1), &[]));
-    let edge = world.node("edge", &[NodeRole::Edge], ByteSize::default());
-    join(&mut world, "late", Ranges::default(), &[]).expect("running instances get IPv4 addresses");
-    remove(&mut world, "late");
-    let [shop, db, blog] = ["shop", "db", "blog"].map(|app| world.env(app, "prod"));
-    let known = |world: &World, node| {
-        let envs = plan(&world.state, node).remote.envs.into_iter();
+    deploy(&mut sim, app("db", "1", ("y", 1), &["shop/prod"]));
+    deploy(&mut sim, app("shop", "1", ("x", 2), &[]));
+    deploy(&mut sim, app("blog", "1", ("z", 1), &[]));
+    let edge = sim.node("edge", &[NodeRole::Edge], ByteSize::default());
+    join(&mut sim, "late", Ranges::default(), &[]).expect("running instances get IPv4 addresses");
+    remove(&mut sim, "late");
+    let [shop, db, blog] = ["shop", "db", "blog"].map(|app| sim.env(app, "prod"));
+    let known = |sim: &SimCluster, node| {
+        let envs = plan(&sim.state, node).remote.envs.into_iter();
         envs.map(|(id, env)| (id, env.instances.iter().filter(|one| one.ready).count()))
             .collect::<BTreeSet<_>>()
     };
-    assert_eq!(known(&world, a), [(shop, 1), (db, 1)].into());
-    assert_eq!([known(&world, c), known(&world, d)], [[(shop, 2)].into(), [].into()]);
-    let (of_b, of_c) = (plan(&world.state, b), plan(&world.state, c));
+    assert_eq!(known(&sim, a), [(shop, 1), (db, 1)].into());
+    assert_eq!([known(&sim, c), known(&sim, d)], [[(shop, 2)].into(), [].into()]);
+    let (of_b, of_c) = (plan(&sim.state, b), plan(&sim.state, c));
     assert!([&of_b, &of_c].iter().all(|plan| plan.allowed == [(db, [shop].into())].into()));
-    assert_eq!(of_c.remote.edges, [world.state.nodes[&edge].overlay_address()].into());
+    assert_eq!(of_c.remote.edges, [sim.state.nodes[&edge].overlay_address()].into());
     let ipv4 = of_b.remote.envs[&db].instances[0].ipv4.expect("an address");
     assert_eq!(of_c.remote.ipv4.into_values().collect::<Vec<_>>(), [ipv4]);
 
     let generations =
-        |world: &World| -> [Generation; 2] { [c, d].map(|node| plan(&world.state, node).generation) };
-    let before = generations(&world);
-    deploy(&mut world, app("shop", "2", ("x", 2), &[]));
-    assert!(generations(&world)[0] > before[0] && generations(&world)[1] == before[1]);
+        |sim: &SimCluster| -> [Generation; 2] { [c, d].map(|node| plan(&sim.state, node).generation) };
+    let before = generations(&sim);
+    deploy(&mut sim, app("shop", "2", ("x", 2), &[]));
+    assert!(generations(&sim)[0] > before[0] && generations(&sim)[1] == before[1]);
 
-    deploy(&mut world, app("db", "1", ("y", 1), &["blog/prod"]));
-    assert_eq!([known(&world, a), known(&world, c)], [[(shop, 1)].into(), [(blog, 1)].into()]);
-    deploy(&mut world, app("shop", "2", ("x", 2), &["db/prod"]));
+    deploy(&mut sim, app("db", "1", ("y", 1), &["blog/prod"]));
+    assert_eq!([known(&sim, a), known(&sim, c)], [[(shop, 1)].into(), [(blog, 1)].into()]);
+    deploy(&mut sim, app("shop", "2", ("x", 2), &["db/prod"]));
     for env in [blog, shop] {
-        world.delete_env(env).expect("deleted");
-        settle(&mut world);
+        sim.delete_env(env).expect("deleted");
+        settle(&mut sim);
     }
-    remove(&mut world, "edge");
-    let remote = plan(&world.state, c).remote;
+    remove(&mut sim, "edge");
+    let remote = plan(&sim.state, c).remote;
     assert!(remote.envs.is_empty() && remote.edges.is_empty());
-    assert_generations_follow_content(&world);
+    assert_generations_follow_content(&sim);
 }
 
 #[test]
-fn names_reach_upgraded_hosts_only_when_both_are_in_the_overlay() {
-    let mut world = upgraded();
-    let [a, b] = ["a", "b"].map(|text| world.node(text, &[NodeRole::Agent], ByteSize::from_mib(1024)));
-    world.apply(manifest("shop", "1", &[("web", 2, 64)], None)).expect("applied");
-    settle(&mut world);
-    let shop = world.env("shop", "prod");
+fn names_reach_upgraded_hosts_only_if_both_are_in_overlay() {
+    let mut sim = upgraded();
+    let [a, b] = ["a", "b"].map(|text| sim.node(text, &[NodeRole::Agent], ByteSize::from_mib(1024)));
+    sim.apply(manifest("shop", "1", &[("web", 2, 64)], None)).expect("applied");
+    settle(&mut sim);
+    let shop = sim.env("shop", "prod");
     for (node, key) in [(a, 'a'), (b, 'b')] {
-        let before = plan(&world.state, node);
+        let before = plan(&sim.state, node);
         assert!(!before.remote.envs[&shop].instances[0].ready);
         let announcement = crate::overlay::announcement(key, 1);
-        world.ok(Command::Overlay(OverlayCommand::Announce { node, announcement }));
-        assert!(plan(&world.state, node).generation > before.generation, "an earlier version stored less");
+        sim.ok(Command::Overlay(OverlayCommand::Announce { node, announcement }));
+        assert!(plan(&sim.state, node).generation > before.generation, "an earlier version stored less");
     }
-    assert!(plan(&world.state, a).remote.envs[&shop].instances[0].ready);
+    assert!(plan(&sim.state, a).remote.envs[&shop].instances[0].ready);
 }
 
 #[test]
-fn host_numbers_go_round_and_skip_those_in_use() {
-    let mut world = upgraded();
-    let node = world.node("a", &[NodeRole::Agent], ByteSize::from_mib(1024));
+fn host_numbers_wrap_and_skip_used() {
+    let mut sim = upgraded();
+    let node = sim.node("a", &[NodeRole::Agent], ByteSize::from_mib(1024));
     let mut numbers = Vec::new();
     for app in ["shop", "blog", "wiki"] {
-        world.apply(manifest(app, "1", &[("web", 1, 64)], None)).expect("applied");
-        settle(&mut world);
-        numbers
-            .extend(world.state.instances_of(world.env(app, "prod")).filter_map(|(_, one)| one.host_number));
+        sim.apply(manifest(app, "1", &[("web", 1, 64)], None)).expect("applied");
+        settle(&mut sim);
+        numbers.extend(sim.state.instances_of(sim.env(app, "prod")).filter_map(|(_, one)| one.host_number));
         // As after a thousand more deploys.
-        let found = std::sync::Arc::make_mut(world.state.nodes.get_mut(&node).expect("enrolled"));
+        let found = std::sync::Arc::make_mut(sim.state.nodes.get_mut(&node).expect("enrolled"));
         found.host_numbers = found.host_numbers.max(1021);
     }
     assert_eq!(numbers, [1, 1022, 2]);
@@ -250,12 +244,12 @@ fn host_numbers_go_round_and_skip_those_in_use() {
 
 /// Events of labels, the overlay, the scheduler and prefixes.
 pub fn events_of_hosts() -> Vec<Event> {
-    [crate::placement::events(), crate::overlay::events(), crate::loss::events(), events()].concat()
+    [crate::placement::events(), crate::overlay::events(), crate::node_loss::events(), events()].concat()
 }
 
 /// Written when they came to format 4.
 #[test]
-fn what_format_4_wrote_of_hosts_is_still_read() {
+fn decodes_format_4_hosts() {
     let (mut began, theirs) = (crate::codec::envelopes(), events_of_hosts());
     began.retain(|envelope| theirs.contains(&envelope.event));
     let seen = crate::codec::is_still_read("events-v4-hosts", &began);

@@ -1,6 +1,6 @@
 //! Keys and endpoints of nodes, and the overlay plans that follow from them.
 
-use crate::world::{World, manifest};
+use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::{
     Command, Event, Rejection,
     overlay::{self, OverlayCommand, OverlayEvent},
@@ -25,63 +25,63 @@ pub fn events() -> Vec<Event> {
 }
 
 /// Announces a key and a port, and returns the number of events.
-pub fn announce(world: &mut World, node: NodeId, key: char, port: u16) -> Result<usize, Rejection> {
+pub fn announce(sim: &mut SimCluster, node: NodeId, key: char, port: u16) -> Result<usize, Rejection> {
     let command = OverlayCommand::Announce { node, announcement: announcement(key, port) };
-    world.submit(Command::Overlay(command)).map(|events| events.len())
+    sim.submit(Command::Overlay(command)).map(|events| events.len())
 }
 
-fn plan(world: &World, node: NodeId) -> OverlayPlan {
-    overlay::plan(&world.state, "log", node).expect("the node exists")
+fn plan(sim: &SimCluster, node: NodeId) -> OverlayPlan {
+    overlay::plan(&sim.state, "log", node).expect("the node exists")
 }
 
 /// An agent and an edge.
-fn world() -> (World, NodeId, NodeId) {
-    let mut world = World::new();
-    let one = world.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
-    let two = world.node("two", &[NodeRole::Edge], ByteSize::default());
-    let format = std::mem::replace(&mut world.state.format, 3);
-    assert_eq!(announce(&mut world, one, 'a', 1), Err(Rejection::NotUpgraded));
-    world.state.format = format;
-    (world, one, two)
+fn sim() -> (SimCluster, NodeId, NodeId) {
+    let mut sim = SimCluster::new();
+    let one = sim.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
+    let two = sim.node("two", &[NodeRole::Edge], ByteSize::default());
+    let format = std::mem::replace(&mut sim.state.format, 3);
+    assert_eq!(announce(&mut sim, one, 'a', 1), Err(Rejection::NotUpgraded));
+    sim.state.format = format;
+    (sim, one, two)
 }
 
 #[test]
 fn overlay_plans_change_with_nodes_and_not_with_deploys() {
-    let (mut world, one, two) = world();
-    let first = plan(&world, one);
-    assert_eq!((first.role, plan(&world, two).role), (NodeRole::Agent, NodeRole::Edge));
-    assert_eq!(announce(&mut world, two, 'b', 1), Ok(1));
-    let second = plan(&world, one);
+    let (mut sim, one, two) = sim();
+    let first = plan(&sim, one);
+    assert_eq!((first.role, plan(&sim, two).role), (NodeRole::Agent, NodeRole::Edge));
+    assert_eq!(announce(&mut sim, two, 'b', 1), Ok(1));
+    let second = plan(&sim, one);
     assert!(second.follows(&first) && second.peers[&two].announced == Some(announcement('b', 1)));
-    assert_eq!(announce(&mut world, two, 'b', 1), Ok(0));
-    assert!(announce(&mut world, one, 'b', 2).is_err(), "the key of another node");
-    world.apply(manifest("shop", "1", &[("web", 2, 64)], None)).expect("a deploy");
-    assert!(world.plan() > 0);
-    assert_eq!(plan(&world, one), second);
-    world.disable(two).expect("disabled");
-    world.remove(two, &[]).expect("removed");
-    let last = plan(&world, one);
+    assert_eq!(announce(&mut sim, two, 'b', 1), Ok(0));
+    assert!(announce(&mut sim, one, 'b', 2).is_err(), "the key of another node");
+    sim.apply(manifest("shop", "1", &[("web", 2, 64)], None)).expect("a deploy");
+    assert!(sim.plan() > 0);
+    assert_eq!(plan(&sim, one), second);
+    sim.disable(two).expect("disabled");
+    sim.remove(two, &[]).expect("removed");
+    let last = plan(&sim, one);
     assert!(last.follows(&second) && last.peers.is_empty());
 }
 
 #[test]
 fn an_overlay_key_is_retired_until_another_is_announced() {
-    let (mut world, node, _) = world();
+    let (mut sim, node, _) = sim();
     let rotate = Command::Overlay(OverlayCommand::RotateKey { node });
-    assert!(world.submit(rotate.clone()).is_err(), "it has no key");
-    announce(&mut world, node, 'a', 1).expect("announced");
-    assert_eq!((world.ok(rotate.clone()).len(), world.ok(rotate).len()), (1, 0));
-    announce(&mut world, node, 'a', 2).expect("it has moved");
-    assert!(plan(&world, node).is_key_retired);
-    announce(&mut world, node, 'c', 2).expect("it has a new key");
-    assert!(!plan(&world, node).is_key_retired);
+    assert!(sim.submit(rotate.clone()).is_err(), "it has no key");
+    announce(&mut sim, node, 'a', 1).expect("announced");
+    assert_eq!((sim.ok(rotate.clone()).len(), sim.ok(rotate).len()), (1, 0));
+    announce(&mut sim, node, 'a', 2).expect("it has moved");
+    assert!(plan(&sim, node).is_key_retired);
+    announce(&mut sim, node, 'c', 2).expect("it has a new key");
+    assert!(!plan(&sim, node).is_key_retired);
 }
 
 #[test]
 fn an_endpoint_inside_the_overlay_is_refused() {
-    let (mut world, one, two) = world();
-    let endpoint = (world.state.nodes[&one].overlay_address(), 51820).into();
+    let (mut sim, one, two) = sim();
+    let endpoint = (sim.state.nodes[&one].overlay_address(), 51820).into();
     let announcement = Announcement { endpoint, ..announcement('b', 1) };
-    let refused = world.submit(Command::Overlay(OverlayCommand::Announce { node: two, announcement }));
+    let refused = sim.submit(Command::Overlay(OverlayCommand::Announce { node: two, announcement }));
     assert!(refused.expect_err("it would loop").to_string().contains("outside the prefixes"));
 }

@@ -1,6 +1,6 @@
 //! Labels, spreading, one per host, the spare host, and drains.
 
-use crate::{planning::pass, world::*};
+use crate::{planning::pass, sim_cluster::*};
 use holdfast_domain::{
     Command, DeployCommand, Event, NodeCommand, Rejection,
     plan::{self, Round},
@@ -27,21 +27,21 @@ fn configure(node: NodeId, set: &str, remove: &[&str], drain_parallel: Option<u3
     Command::Node(NodeCommand::Configure { node, set: labels(set), remove, drain_parallel })
 }
 
-fn join(world: &mut World, called: &str, mib: u64, set: &str) -> NodeId {
-    let node = world.node(called, &[NodeRole::Agent], ByteSize::from_mib(mib));
-    world.ok(configure(node, set, &[], None));
+fn join(sim: &mut SimCluster, called: &str, mib: u64, set: &str) -> NodeId {
+    let node = sim.node(called, &[NodeRole::Agent], ByteSize::from_mib(mib));
+    sim.ok(configure(node, set, &[], None));
     node
 }
 
 /// An edge, and agents by name, memory and labels.
-fn cluster(hosts: &[(&str, u64, &str)]) -> World {
-    let mut world = World::new();
-    world.node("edge", &[NodeRole::Edge], ByteSize::from_mib(0));
+fn cluster(hosts: &[(&str, u64, &str)]) -> SimCluster {
+    let mut sim = SimCluster::new();
+    sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(0));
     for (called, mib, set) in hosts {
-        world.wait(holdfast_types::DurationMs::from_ms(1));
-        join(&mut world, called, *mib, set);
+        sim.wait(holdfast_types::DurationMs::from_ms(1));
+        join(&mut sim, called, *mib, set);
     }
-    world
+    sim
 }
 
 fn app(called: &str, tag: &str, (replicas, mib): (u32, u64), rules: &Placement) -> Manifest {
@@ -52,12 +52,12 @@ fn app(called: &str, tag: &str, (replicas, mib): (u32, u64), rules: &Placement) 
 }
 
 /// Passes until nothing has happened for three in a row.
-fn settle(world: &mut World) {
+fn settle(sim: &mut SimCluster) {
     let mut quiet = 0;
     for _ in 0..300 {
-        let head = world.state.head;
-        pass(world);
-        quiet = if world.state.head == head { quiet + 1 } else { 0 };
+        let head = sim.state.head;
+        pass(sim);
+        quiet = if sim.state.head == head { quiet + 1 } else { 0 };
         if quiet == 3 {
             return;
         }
@@ -65,39 +65,39 @@ fn settle(world: &mut World) {
     panic!("the planner does not come to rest");
 }
 
-fn deploy(world: &mut World, manifest: Manifest) -> EnvId {
+fn deploy(sim: &mut SimCluster, manifest: Manifest) -> EnvId {
     let called = manifest.app.to_string();
-    world.apply(manifest).expect("accepted");
-    settle(world);
-    let env = world.env(&called, "prod");
-    let latest = world.state.envs[&env].latest.expect("a deploy");
-    assert_eq!(world.state.deploys[&latest].state, DeployState::Succeeded, "{}", explained(world, env));
+    sim.apply(manifest).expect("accepted");
+    settle(sim);
+    let env = sim.env(&called, "prod");
+    let latest = sim.state.envs[&env].latest.expect("a deploy");
+    assert_eq!(sim.state.deploys[&latest].state, DeployState::Succeeded, "{}", explained(sim, env));
     env
 }
 
-fn scale(world: &mut World, env: EnvId, replicas: u32) -> Result<Vec<Event>, Rejection> {
-    world.submit(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas }))
+fn scale(sim: &mut SimCluster, env: EnvId, replicas: u32) -> Result<Vec<Event>, Rejection> {
+    sim.submit(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas }))
 }
 
-fn live(world: &World, env: EnvId) -> BTreeSet<InstanceId> {
-    world.state.instances_of(env).filter(|(_, found)| found.is_live()).map(|(id, _)| id).collect()
+fn live(sim: &SimCluster, env: EnvId) -> BTreeSet<InstanceId> {
+    sim.state.instances_of(env).filter(|(_, found)| found.is_live()).map(|(id, _)| id).collect()
 }
 
 /// The host of each live instance, sorted.
-fn hosts(world: &World, env: EnvId) -> Vec<&str> {
-    let host = |id| world.state.nodes[&world.state.instances[&id].node].name.as_str();
-    let mut hosts: Vec<&str> = live(world, env).into_iter().map(host).collect();
+fn hosts(sim: &SimCluster, env: EnvId) -> Vec<&str> {
+    let host = |id| sim.state.nodes[&sim.state.instances[&id].node].name.as_str();
+    let mut hosts: Vec<&str> = live(sim, env).into_iter().map(host).collect();
     hosts.sort_unstable();
     hosts
 }
 
-fn explained(world: &World, env: EnvId) -> String {
-    let lines = plan::explain(&world.state, env, &world.observed, world.now);
+fn explained(sim: &SimCluster, env: EnvId) -> String {
+    let lines = plan::explain(&sim.state, env, &sim.observed, sim.now);
     lines.iter().map(|line| format!("{}: {}\n", line.subject, line.why)).collect()
 }
 
-fn drain(world: &World, node: NodeId) -> plan::Drain {
-    plan::drain(&world.state, node, &world.observed, world.now).expect("it is draining")
+fn drain(sim: &SimCluster, node: NodeId) -> plan::Drain {
+    plan::drain(&sim.state, node, &sim.observed, sim.now).expect("it is draining")
 }
 
 fn one_per_host() -> Placement {
@@ -114,123 +114,123 @@ fn requiring(text: &str) -> Placement {
 
 #[test]
 fn labels_are_set_removed_and_bounded() {
-    let mut world = cluster(&[("a", 64, "zone=x disk=ssd")]);
-    let a = world.node_named("a");
-    world.ok(configure(a, "zone=y", &["disk"], None));
-    assert_eq!(world.state.nodes[&a].labels, labels("zone=y"));
-    assert!(world.ok(configure(a, "zone=y", &["disk"], None)).is_empty());
+    let mut sim = cluster(&[("a", 64, "zone=x disk=ssd")]);
+    let a = sim.node_named("a");
+    sim.ok(configure(a, "zone=y", &["disk"], None));
+    assert_eq!(sim.state.nodes[&a].labels, labels("zone=y"));
+    assert!(sim.ok(configure(a, "zone=y", &["disk"], None)).is_empty());
     let many: String = (0..holdfast_types::limits::NODE_LABELS).map(|nth| format!("l{nth}=x ")).collect();
     for (command, why) in [
         (configure(a, &many, &[], None), "labels of a node: at most"),
         (configure(a, "disk=ssd", &["disk"], None), "both set and removed"),
         (configure(a, "", &[], Some(0)), "at least 1"),
     ] {
-        let refused = world.submit(command).expect_err(why).to_string();
+        let refused = sim.submit(command).expect_err(why).to_string();
         assert!(refused.contains(why), "{refused}");
     }
-    world.state.format = 3;
-    assert_eq!(world.submit(configure(a, "disk=ssd", &[], None)), Err(Rejection::NotUpgraded));
-    assert_eq!(world.apply(app("shop", "1", (1, 64), &one_per_host())), Err(Rejection::NotUpgraded));
+    sim.state.format = 3;
+    assert_eq!(sim.submit(configure(a, "disk=ssd", &[], None)), Err(Rejection::NotUpgraded));
+    assert_eq!(sim.apply(app("shop", "1", (1, 64), &one_per_host())), Err(Rejection::NotUpgraded));
 }
 
 #[test]
 fn zones_stay_even_through_deploys_and_scaling() {
-    let mut world = cluster(&[
+    let mut sim = cluster(&[
         ("a1", 512, "zone=a"),
         ("a2", 512, "zone=a"),
         ("a3", 512, "zone=a"),
         ("b1", 512, "zone=b"),
     ]);
-    let in_b = |world: &World, env| hosts(world, env).iter().filter(|host| **host == "b1").count();
+    let in_b = |sim: &SimCluster, env| hosts(sim, env).iter().filter(|host| **host == "b1").count();
     let mut env = None;
     for tag in ["1", "2", "3"] {
-        let env = *env.insert(deploy(&mut world, app("shop", tag, (6, 64), &Placement::default())));
-        assert_eq!(hosts(&world, env), ["a1", "a2", "a3", "b1", "b1", "b1"], "release {tag}");
+        let env = *env.insert(deploy(&mut sim, app("shop", tag, (6, 64), &Placement::default())));
+        assert_eq!(hosts(&sim, env), ["a1", "a2", "a3", "b1", "b1", "b1"], "release {tag}");
     }
     let env = env.expect("deployed");
     for replicas in [4, 2] {
-        scale(&mut world, env, replicas).expect("accepted");
-        settle(&mut world);
-        assert_eq!(in_b(&world, env), replicas as usize / 2);
+        scale(&mut sim, env, replicas).expect("accepted");
+        settle(&mut sim);
+        assert_eq!(in_b(&sim, env), replicas as usize / 2);
     }
 }
 
 #[test]
-fn scaling_down_takes_from_the_fullest_host_and_not_the_newest_instance() {
-    let mut world = cluster(&[("a", 512, "")]);
-    let env = deploy(&mut world, app("shop", "1", (2, 64), &Placement::default()));
-    join(&mut world, "b", 512, "");
+fn scale_down_picks_fullest_host_not_newest_instance() {
+    let mut sim = cluster(&[("a", 512, "")]);
+    let env = deploy(&mut sim, app("shop", "1", (2, 64), &Placement::default()));
+    join(&mut sim, "b", 512, "");
     for replicas in [3, 2] {
-        scale(&mut world, env, replicas).expect("accepted");
-        settle(&mut world);
+        scale(&mut sim, env, replicas).expect("accepted");
+        settle(&mut sim);
     }
-    assert_eq!(hosts(&world, env), ["a", "b"]);
+    assert_eq!(hosts(&sim, env), ["a", "b"]);
 }
 
 #[test]
 fn preferred_nodes_are_used_until_they_are_full() {
-    let mut world = cluster(&[("a", 512, ""), ("b", 128, "disk=ssd")]);
+    let mut sim = cluster(&[("a", 512, ""), ("b", 128, "disk=ssd")]);
     let rules = Placement { prefer: labels("disk=ssd"), ..Placement::default() };
-    let env = deploy(&mut world, app("shop", "1", (3, 64), &rules));
-    assert_eq!(hosts(&world, env), ["a", "b", "b"]);
+    let env = deploy(&mut sim, app("shop", "1", (3, 64), &rules));
+    assert_eq!(hosts(&sim, env), ["a", "b", "b"]);
 }
 
 #[test]
 fn one_per_host_rolls_with_as_many_replicas_as_hosts() {
     // In the second cluster only one host has room for two at a time.
     for sizes in [[128, 128, 128], [64, 128, 64]] {
-        let mut world = cluster(&[("a", sizes[0], ""), ("b", sizes[1], ""), ("c", sizes[2], "")]);
+        let mut sim = cluster(&[("a", sizes[0], ""), ("b", sizes[1], ""), ("c", sizes[2], "")]);
         for tag in ["1", "2", "3"] {
-            let env = deploy(&mut world, app("shop", tag, (3, 64), &one_per_host()));
-            assert_eq!(hosts(&world, env), ["a", "b", "c"]);
+            let env = deploy(&mut sim, app("shop", tag, (3, 64), &one_per_host()));
+            assert_eq!(hosts(&sim, env), ["a", "b", "c"]);
         }
     }
 }
 
 #[test]
-fn a_change_of_rules_replaces_only_the_instances_that_break_them() {
+fn rule_change_replaces_only_violating_instances() {
     for order in [Order::Rolling, Order::Recreate] {
         let shop = |rules: &Placement| {
             let mut manifest = app("shop", "1", (3, 64), rules);
             manifest.deploy.strategy = order;
             manifest
         };
-        let mut world = cluster(&[("a", 512, "disk=ssd"), ("b", 512, "disk=ssd"), ("c", 512, "")]);
-        let env = deploy(&mut world, shop(&Placement::default()));
-        let first = live(&world, env);
-        deploy(&mut world, shop(&Placement { prefer: labels("disk=ssd"), ..Placement::default() }));
-        assert_eq!(live(&world, env), first);
-        deploy(&mut world, shop(&requiring("disk=ssd")));
-        assert_eq!((hosts(&world, env), (&live(&world, env) & &first).len()), (vec!["a", "a", "b"], 2));
-        deploy(&mut world, shop(&one_per_host()));
-        assert_eq!((hosts(&world, env), (&live(&world, env) & &first).len()), (vec!["a", "b", "c"], 2));
+        let mut sim = cluster(&[("a", 512, "disk=ssd"), ("b", 512, "disk=ssd"), ("c", 512, "")]);
+        let env = deploy(&mut sim, shop(&Placement::default()));
+        let first = live(&sim, env);
+        deploy(&mut sim, shop(&Placement { prefer: labels("disk=ssd"), ..Placement::default() }));
+        assert_eq!(live(&sim, env), first);
+        deploy(&mut sim, shop(&requiring("disk=ssd")));
+        assert_eq!((hosts(&sim, env), (&live(&sim, env) & &first).len()), (vec!["a", "a", "b"], 2));
+        deploy(&mut sim, shop(&one_per_host()));
+        assert_eq!((hosts(&sim, env), (&live(&sim, env) & &first).len()), (vec!["a", "b", "c"], 2));
     }
 }
 
 #[test]
-fn an_instance_whose_node_loses_a_required_label_serves_until_it_has_another_place() {
-    let mut world = cluster(&[("a", 512, "disk=ssd"), ("b", 512, "")]);
-    let env = deploy(&mut world, app("shop", "1", (1, 64), &requiring("disk=ssd")));
-    world.ok(configure(world.node_named("a"), "", &["disk"], None));
-    settle(&mut world);
-    assert_eq!(hosts(&world, env), ["a"]);
-    let why = explained(&world, env);
+fn instance_serves_until_moved_after_node_loses_label() {
+    let mut sim = cluster(&[("a", 512, "disk=ssd"), ("b", 512, "")]);
+    let env = deploy(&mut sim, app("shop", "1", (1, 64), &requiring("disk=ssd")));
+    sim.ok(configure(sim.node_named("a"), "", &["disk"], None));
+    settle(&mut sim);
+    assert_eq!(hosts(&sim, env), ["a"]);
+    let why = explained(&sim, env);
     assert!(why.contains("has to leave a, which lacks the required disk=ssd"), "{why}");
-    assert!(plan::next_wake(&world.state, env, &world.observed, world.now).is_some());
-    world.ok(configure(world.node_named("b"), "disk=ssd", &[], None));
-    settle(&mut world);
-    assert_eq!(hosts(&world, env), ["b"]);
+    assert!(plan::next_wake(&sim.state, env, &sim.observed, sim.now).is_some());
+    sim.ok(configure(sim.node_named("b"), "disk=ssd", &[], None));
+    settle(&mut sim);
+    assert_eq!(hosts(&sim, env), ["b"]);
 }
 
 #[test]
 fn placement_is_explained_host_by_host() {
     let ssd = "disk=ssd zone=x";
-    let mut world = cluster(&[("a", 512, ssd), ("b", 512, "disk=hdd"), ("c", 32, ssd), ("d", 512, ssd)]);
-    world.ok(Command::Node(NodeCommand::Drain { node: world.node_named("d") }));
+    let mut sim = cluster(&[("a", 512, ssd), ("b", 512, "disk=hdd"), ("c", 32, ssd), ("d", 512, ssd)]);
+    sim.ok(Command::Node(NodeCommand::Drain { node: sim.node_named("d") }));
     let rules = Placement { one_per_host: true, prefer: labels("gpu=yes"), ..requiring("disk=ssd") };
-    let env = deploy(&mut world, app("shop", "1", (1, 64), &rules));
-    join(&mut world, "e", 512, "disk=ssd gpu=yes");
-    let rows = plan::candidates(&world.state, env, &world.observed, world.now);
+    let env = deploy(&mut sim, app("shop", "1", (1, 64), &rules));
+    join(&mut sim, "e", 512, "disk=ssd gpu=yes");
+    let rows = plan::candidates(&sim.state, env, &sim.observed, sim.now);
     let rows: Vec<String> =
         rows.iter().map(|row| format!("{} {} {}", row.node, row.instances.len(), row.why)).collect();
     let labelled = "has the required disk=ssd; lacks the preferred gpu=yes; zone x has 1 of 1";
@@ -244,110 +244,110 @@ fn placement_is_explained_host_by_host() {
     ];
     assert_eq!(rows.len(), expected.len());
     rows.iter().zip(&expected).for_each(|(row, start)| assert!(row.starts_with(start), "{row}"));
-    scale(&mut world, env, 3).expect("accepted");
-    settle(&mut world);
-    let why = explained(&world, env);
+    scale(&mut sim, env, 3).expect("accepted");
+    settle(&mut sim);
+    let why = explained(&sim, env);
     for part in ["a already has", "b lacks the required", "c has 32Mi", "d takes no", "e already has"] {
         assert!(why.contains(part), "{why}");
     }
 }
 
 #[test]
-fn the_spare_host_is_kept_from_applies_and_scales_and_used_after_a_loss() {
-    let mut world = cluster(&[("a", 256, "")]);
-    let refused = world.apply(app("shop", "1", (1, 64), &spare_host())).expect_err("one host");
+fn spare_host_is_reserved_until_host_loss() {
+    let mut sim = cluster(&[("a", 256, "")]);
+    let refused = sim.apply(app("shop", "1", (1, 64), &spare_host())).expect_err("one host");
     assert!(refused.to_string().contains("if node a is lost, 1 of its instances"), "{refused}");
-    let b = join(&mut world, "b", 256, "");
-    let env = deploy(&mut world, app("shop", "1", (4, 64), &spare_host()));
-    assert!(matches!(scale(&mut world, env, 5), Err(Rejection::NoSpareHost { .. })));
+    let b = join(&mut sim, "b", 256, "");
+    let env = deploy(&mut sim, app("shop", "1", (4, 64), &spare_host()));
+    assert!(matches!(scale(&mut sim, env, 5), Err(Rejection::NoSpareHost { .. })));
     let refused =
-        world.apply(app("blog", "1", (1, 64), &Placement::default())).expect_err("it would take the room");
+        sim.apply(app("blog", "1", (1, 64), &Placement::default())).expect_err("it would take the room");
     assert!(refused.to_string().starts_with("process web of shop/prod keeps room"), "{refused}");
-    world.machines.get_mut(&b).expect("known").up = false;
-    (0..40).for_each(|_| pass(&mut world));
-    assert_eq!(hosts(&world, env), ["a"; 4]);
-    assert!(explained(&world, env).contains("spare host of web: if node a is lost"));
-    scale(&mut world, env, 2).expect("less is always accepted");
-    settle(&mut world);
-    deploy(&mut world, app("shop", "2", (4, 64), &spare_host()));
+    sim.machines.get_mut(&b).expect("known").up = false;
+    (0..40).for_each(|_| pass(&mut sim));
+    assert_eq!(hosts(&sim, env), ["a"; 4]);
+    assert!(explained(&sim, env).contains("spare host of web: if node a is lost"));
+    scale(&mut sim, env, 2).expect("less is always accepted");
+    settle(&mut sim);
+    deploy(&mut sim, app("shop", "2", (4, 64), &spare_host()));
 }
 
 /// Plans every environment against one state, as the server does.
-fn round(world: &mut World) {
-    world.wait(holdfast_types::DurationMs::from_secs(1));
-    world.lease_all();
-    world.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
-    let (mut round, state) = (Round::default(), world.state.clone());
+fn round(sim: &mut SimCluster) {
+    sim.wait(holdfast_types::DurationMs::from_secs(1));
+    sim.lease_all();
+    sim.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
+    let (mut round, state) = (Round::default(), sim.state.clone());
     let steps: Vec<_> =
-        state.envs.keys().flat_map(|env| round.rollout(&state, *env, &world.observed, world.now)).collect();
-    steps.into_iter().for_each(|step| drop(world.step(step)));
+        state.envs.keys().flat_map(|env| round.rollout(&state, *env, &sim.observed, sim.now)).collect();
+    steps.into_iter().for_each(|step| drop(sim.step(step)));
 }
 
 #[test]
-fn environments_of_one_round_do_not_take_the_same_memory() {
-    let mut world = cluster(&[("a", 64, ""), ("b", 64, ""), ("c", 64, "")]);
+fn environments_in_one_round_do_not_double_book_memory() {
+    let mut sim = cluster(&[("a", 64, ""), ("b", 64, ""), ("c", 64, "")]);
     for called in ["one", "two", "three"] {
-        world.apply(app(called, "1", (1, 64), &Placement::default())).expect("accepted");
+        sim.apply(app(called, "1", (1, 64), &Placement::default())).expect("accepted");
     }
-    round(&mut world);
-    assert_eq!(world.state.instances.len(), 3);
+    round(&mut sim);
+    assert_eq!(sim.state.instances.len(), 3);
 }
 
 #[test]
-fn a_drain_moves_as_many_at_a_time_as_it_may() {
+fn drain_respects_concurrency_limit() {
     for (order, parallel) in [(Order::Rolling, 1), (Order::Rolling, 3), (Order::Recreate, 2)] {
-        let mut world = cluster(&[("a", 1024, "")]);
+        let mut sim = cluster(&[("a", 1024, "")]);
         for nth in 0..5 {
             let mut manifest = app(&format!("app{nth}"), "1", (2, 64), &Placement::default());
             manifest.deploy.strategy = order;
-            deploy(&mut world, manifest);
+            deploy(&mut sim, manifest);
         }
-        let a = world.node_named("a");
-        join(&mut world, "b", 1024, "");
-        world.ok(configure(a, "", &[], Some(parallel)));
-        world.ok(Command::Node(NodeCommand::Drain { node: a }));
+        let a = sim.node_named("a");
+        join(&mut sim, "b", 1024, "");
+        sim.ok(configure(a, "", &[], Some(parallel)));
+        sim.ok(Command::Node(NodeCommand::Drain { node: a }));
         let (mut most, mut was_explained) = (0, false);
         for _ in 0..80 {
-            round(&mut world);
+            round(&mut sim);
             let is_moving = |env: &&EnvId| match order {
-                Order::Rolling => live(&world, **env).len() > 2,
+                Order::Rolling => live(&sim, **env).len() > 2,
                 Order::Recreate => {
-                    world.state.instances_of(**env).any(|(_, it)| it.state == InstanceState::Draining)
+                    sim.state.instances_of(**env).any(|(_, it)| it.state == InstanceState::Draining)
                 }
             };
-            most = most.max(world.state.envs.keys().filter(is_moving).count());
+            most = most.max(sim.state.envs.keys().filter(is_moving).count());
             was_explained |=
-                world.state.envs.keys().any(|env| explained(&world, *env).contains("waits for its turn"));
-            assert_eq!(drain(&world, a).stuck, [""; 0]);
+                sim.state.envs.keys().any(|env| explained(&sim, *env).contains("waits for its turn"));
+            assert_eq!(drain(&sim, a).stuck, [""; 0]);
         }
-        assert_eq!((most, drain(&world, a).left), (parallel as usize, 0), "{order:?}");
+        assert_eq!((most, drain(&sim, a).left), (parallel as usize, 0), "{order:?}");
         assert!(was_explained, "{order:?}");
     }
 }
 
 #[test]
-fn a_stuck_drain_says_why_and_holds_up_no_other_process() {
-    let mut world = cluster(&[("a", 512, "disk=ssd")]);
-    let pinned = deploy(&mut world, app("db", "1", (1, 64), &requiring("disk=ssd")));
-    let free = deploy(&mut world, app("shop", "1", (1, 64), &Placement::default()));
-    let (a, b) = (world.node_named("a"), join(&mut world, "b", 512, ""));
-    world.ok(configure(a, "", &[], Some(1)));
-    world.ok(Command::Node(NodeCommand::Drain { node: a }));
-    settle(&mut world);
-    assert_eq!((hosts(&world, pinned), hosts(&world, free)), (vec!["a"], vec!["b"]));
+fn stuck_drain_reports_reason_and_blocks_no_other_process() {
+    let mut sim = cluster(&[("a", 512, "disk=ssd")]);
+    let pinned = deploy(&mut sim, app("db", "1", (1, 64), &requiring("disk=ssd")));
+    let free = deploy(&mut sim, app("shop", "1", (1, 64), &Placement::default()));
+    let (a, b) = (sim.node_named("a"), join(&mut sim, "b", 512, ""));
+    sim.ok(configure(a, "", &[], Some(1)));
+    sim.ok(Command::Node(NodeCommand::Drain { node: a }));
+    settle(&mut sim);
+    assert_eq!((hosts(&sim, pinned), hosts(&sim, free)), (vec!["a"], vec!["b"]));
     let why = "db/prod web: no node has room: b lacks the required disk=ssd; a takes no instances (draining)";
-    assert_eq!(drain(&world, a), plan::Drain { left: 1, stuck: vec![why.to_owned()] });
-    world.ok(configure(b, "disk=ssd", &[], None));
-    world.plan();
-    assert!(drain(&world, a).stuck.is_empty());
-    let replacement = live(&world, pinned).into_iter().find(|id| world.state.instances[id].node == b);
-    world.report(replacement.expect("placed"), crashed(Reason::Exited));
-    assert!(drain(&world, a).stuck[0].contains("booting on b, ended 1 times"), "{:?}", drain(&world, a));
-    let mut silent = world.clone();
+    assert_eq!(drain(&sim, a), plan::Drain { left: 1, stuck: vec![why.to_owned()] });
+    sim.ok(configure(b, "disk=ssd", &[], None));
+    sim.plan();
+    assert!(drain(&sim, a).stuck.is_empty());
+    let replacement = live(&sim, pinned).into_iter().find(|id| sim.state.instances[id].node == b);
+    sim.report(replacement.expect("placed"), crashed(Reason::Exited));
+    assert!(drain(&sim, a).stuck[0].contains("booting on b, ended 1 times"), "{:?}", drain(&sim, a));
+    let mut silent = sim.clone();
     silent.observed.nodes.remove(&a);
     assert!(drain(&silent, a).stuck[0].starts_with("its agent is silent"));
-    settle(&mut world);
-    assert_eq!(drain(&world, a), plan::Drain { left: 0, stuck: Vec::new() });
+    settle(&mut sim);
+    assert_eq!(drain(&sim, a), plan::Drain { left: 0, stuck: Vec::new() });
 }
 
 /// Hosts by memory in units of 64 MiB, zone and disk.
@@ -355,12 +355,12 @@ fn any_cluster() -> impl Strategy<Value = Vec<(u64, u8, bool)>> {
     prop::collection::vec((1..9u64, 0..3u8, any::<bool>()), 2..6)
 }
 
-fn built(hosts: &[(u64, u8, bool)]) -> World {
-    let mut world = cluster(&[]);
+fn built(hosts: &[(u64, u8, bool)]) -> SimCluster {
+    let mut sim = cluster(&[]);
     for (nth, (units, zone, ssd)) in hosts.iter().enumerate() {
-        join(&mut world, &format!("n{nth}"), units * 64, &format!("zone={zone} ssd={ssd}"));
+        join(&mut sim, &format!("n{nth}"), units * 64, &format!("zone={zone} ssd={ssd}"));
     }
-    world
+    sim
 }
 
 fn any_rules() -> impl Strategy<Value = Placement> {
@@ -382,29 +382,29 @@ proptest! {
         releases in prop::collection::vec((any_rules(), 0..2u8), 1..4),
         replicas in 1..5u32,
     ) {
-        let mut world = built(&machines);
+        let mut sim = built(&machines);
         for (rules, tag) in releases {
             let allowed = || machines.iter().filter(|(_, _, ssd)| *ssd || rules.require.is_empty());
             let units: u64 = allowed().map(|(units, _, _)| units).sum();
             if units <= u64::from(replicas) || (rules.one_per_host && allowed().count() < replicas as usize) {
                 continue;
             }
-            let env = deploy(&mut world, app("shop", &tag.to_string(), (replicas, 64), &rules));
-            let nodes: Vec<NodeId> = live(&world, env).iter().map(|id| world.state.instances[id].node).collect();
+            let env = deploy(&mut sim, app("shop", &tag.to_string(), (replicas, 64), &rules));
+            let nodes: Vec<NodeId> = live(&sim, env).iter().map(|id| sim.state.instances[id].node).collect();
             prop_assert_eq!(nodes.len(), replicas as usize);
-            prop_assert!(nodes.iter().all(|node| rules.allows(&world.state.nodes[node].labels)));
+            prop_assert!(nodes.iter().all(|node| rules.allows(&sim.state.nodes[node].labels)));
             prop_assert!(!rules.one_per_host || nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len());
         }
     }
 
     #[test]
     fn zones_and_their_hosts_differ_by_at_most_one(machines in any_cluster(), counts in [1..9u32, 1..9u32]) {
-        let mut world = built(&machines.iter().map(|(_, zone, ssd)| (16, *zone, *ssd)).collect::<Vec<_>>());
-        let env = deploy(&mut world, app("shop", "1", (counts[0], 64), &Placement::default()));
-        deploy(&mut world, app("shop", "2", (counts[0], 64), &Placement::default()));
-        scale(&mut world, env, counts[1]).expect("accepted");
-        settle(&mut world);
-        let (mut zones, used) = (BTreeMap::<u8, Vec<usize>>::new(), hosts(&world, env));
+        let mut sim = built(&machines.iter().map(|(_, zone, ssd)| (16, *zone, *ssd)).collect::<Vec<_>>());
+        let env = deploy(&mut sim, app("shop", "1", (counts[0], 64), &Placement::default()));
+        deploy(&mut sim, app("shop", "2", (counts[0], 64), &Placement::default()));
+        scale(&mut sim, env, counts[1]).expect("accepted");
+        settle(&mut sim);
+        let (mut zones, used) = (BTreeMap::<u8, Vec<usize>>::new(), hosts(&sim, env));
         for (nth, (_, zone, _)) in machines.iter().enumerate() {
             zones.entry(*zone).or_default().push(used.iter().filter(|host| **host == format!("n{nth}")).count());
         }
@@ -414,24 +414,24 @@ proptest! {
     }
 
     #[test]
-    fn what_has_a_spare_host_is_whole_after_any_loss(
+    fn spare_host_allows_full_recovery_from_any_host_loss(
         machines in any_cluster(),
         apps in prop::collection::vec((any_rules(), any::<bool>(), 1..4u32, 16..130u64), 1..6),
     ) {
-        let (mut world, mut protected) = (built(&machines), Vec::new());
+        let (mut sim, mut protected) = (built(&machines), Vec::new());
         for (nth, (rules, spare_host, replicas, mib)) in apps.into_iter().enumerate() {
             let called = format!("app{nth}");
-            if world.apply(app(&called, "1", (replicas, mib), &Placement { spare_host, ..rules })).is_ok() {
-                settle(&mut world);
-                protected.extend(spare_host.then(|| (world.env(&called, "prod"), replicas as usize)));
+            if sim.apply(app(&called, "1", (replicas, mib), &Placement { spare_host, ..rules })).is_ok() {
+                settle(&mut sim);
+                protected.extend(spare_host.then(|| (sim.env(&called, "prod"), replicas as usize)));
             }
         }
         for nth in 0..machines.len() {
-            let mut world = world.clone();
-            world.disable(world.node_named(&format!("n{nth}"))).expect("accepted");
-            settle(&mut world);
+            let mut sim = sim.clone();
+            sim.disable(sim.node_named(&format!("n{nth}"))).expect("accepted");
+            settle(&mut sim);
             for (env, replicas) in &protected {
-                prop_assert_eq!(live(&world, *env).len(), *replicas, "without n{}: {}", nth, explained(&world, *env));
+                prop_assert_eq!(live(&sim, *env).len(), *replicas, "without n{}: {}", nth, explained(&sim, *env));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Whatever people declare and whatever breaks, the planners keep the invariants that
-//! [`World`](crate::world::World) checks at every event, and bring a world that behaves to rest.
+//! [`SimCluster`](crate::world::World) checks at every event, and bring a world that behaves to rest.
 
-use crate::world::{World, crashed, manifest, name, speaking};
+use crate::sim_cluster::{SimCluster, crashed, manifest, name, speaking};
 use holdfast_domain::{
     Command, DeployCommand, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, State, codec,
     plan, state::InstanceState, view,
@@ -114,11 +114,11 @@ fn fate(state: &State, id: InstanceId) -> Change {
     }
 }
 
-fn pass(world: &mut World, mut fate: impl FnMut(&State, InstanceId) -> Change) -> usize {
-    world.wait(DurationMs::from_secs(1));
-    world.lease_all();
-    world.agents(&mut fate);
-    world.plan()
+fn pass(sim: &mut SimCluster, mut fate: impl FnMut(&State, InstanceId) -> Change) -> usize {
+    sim.wait(DurationMs::from_secs(1));
+    sim.lease_all();
+    sim.agents(&mut fate);
+    sim.plan()
 }
 
 /// A release that cannot run may have been promoted with no instance at all. When the world behaves
@@ -133,13 +133,13 @@ fn kind_fate(state: &State, id: InstanceId) -> Change {
     }
 }
 
-fn nth_node(world: &World, nth: usize) -> NodeId {
-    *world.machines.keys().nth(nth % world.machines.len()).expect("there are nodes")
+fn nth_node(sim: &SimCluster, nth: usize) -> NodeId {
+    *sim.machines.keys().nth(nth % sim.machines.len()).expect("there are nodes")
 }
 
-fn nth_live(world: &World, nth: usize) -> Option<InstanceId> {
-    let up = |node| world.machines[&node].up;
-    let live = world.state.instances.iter().filter(|(_, found)| found.is_live() && up(found.node));
+fn nth_live(sim: &SimCluster, nth: usize) -> Option<InstanceId> {
+    let up = |node| sim.machines[&node].up;
+    let live = sim.state.instances.iter().filter(|(_, found)| found.is_live() && up(found.node));
     let live: Vec<InstanceId> = live.map(|(id, _)| *id).collect();
     live.get(nth.checked_rem(live.len())?).copied()
 }
@@ -170,11 +170,11 @@ fn shaped(declared: Manifest, shape: u8) -> Manifest {
     declared
 }
 
-fn run(world: &mut World, act: &Act) {
+fn run(sim: &mut SimCluster, act: &Act) {
     let app = |nth: u8| if nth == 0 { "shop" } else { "blog" };
-    let env = |world: &World, nth: u8| {
-        let app = world.state.app_names.get(&(world.org, name(app(nth))))?;
-        world.state.env_names.get(&(*app, name("prod"))).copied()
+    let env = |sim: &SimCluster, nth: u8| {
+        let app = sim.state.app_names.get(&(sim.org, name(app(nth))))?;
+        sim.state.env_names.get(&(*app, name("prod"))).copied()
     };
     match *act {
         Act::Apply { app: nth, tag, web, worker, mib, shape } => {
@@ -182,24 +182,24 @@ fn run(world: &mut World, act: &Act) {
             processes.extend(worker.map(|count| ("worker", count, mib * 2)));
             let host = format!("{}.example", app(nth));
             let declared = manifest(app(nth), &tag.to_string(), &processes, Some(&host));
-            match world.apply(shaped(declared, shape)) {
+            match sim.apply(shaped(declared, shape)) {
                 Ok(_) | Err(Rejection::NoRoomBeside { .. }) => {}
                 Err(refused) => panic!("a sound manifest is accepted: {refused}"),
             }
         }
         Act::Scale { app, worker, to } => {
             let process = name(if worker { "worker" } else { "web" });
-            let env = env(world, app);
+            let env = env(sim, app);
             // It may be refused: the process may not be there.
-            env.map(|env| world.submit(Command::Deploy(DeployCommand::Scale { env, process, replicas: to })));
+            env.map(|env| sim.submit(Command::Deploy(DeployCommand::Scale { env, process, replicas: to })));
         }
-        Act::Restart { app } => drop(env(world, app).map(|env| {
-            world.submit(Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }))
+        Act::Restart { app } => drop(env(sim, app).map(|env| {
+            sim.submit(Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }))
         })),
         Act::Rollback { app } => {
-            let env = env(world, app);
+            let env = env(sim, app);
             env.map(|env| {
-                world.submit(Command::Deploy(DeployCommand::Rollback {
+                sim.submit(Command::Deploy(DeployCommand::Rollback {
                     env,
                     release: None,
                     ports: Default::default(),
@@ -207,145 +207,140 @@ fn run(world: &mut World, act: &Act) {
             });
         }
         Act::Crash { nth } => {
-            let found = nth_live(world, nth);
-            found.map(|id| world.report(id, crashed(Reason::Exited)));
+            let found = nth_live(sim, nth);
+            found.map(|id| sim.report(id, crashed(Reason::Exited)));
         }
         Act::Unready { nth } => {
-            let found =
-                nth_live(world, nth).filter(|id| world.state.instances[id].state == InstanceState::Ready);
-            found.map(|id| world.report(id, Change::Unready { detail: "no answer".into() }));
+            let found = nth_live(sim, nth).filter(|id| sim.state.instances[id].state == InstanceState::Ready);
+            found.map(|id| sim.report(id, Change::Unready { detail: "no answer".into() }));
         }
-        Act::Kill { node } => world.machines.get_mut(&nth_node(world, node)).expect("listed").up = false,
-        Act::Revive { node } => world.machines.get_mut(&nth_node(world, node)).expect("listed").up = true,
+        Act::Kill { node } => sim.machines.get_mut(&nth_node(sim, node)).expect("listed").up = false,
+        Act::Revive { node } => sim.machines.get_mut(&nth_node(sim, node)).expect("listed").up = true,
         Act::Drain { node } => {
-            drop(world.submit(Command::Node(NodeCommand::Drain { node: nth_node(world, node) })))
+            drop(sim.submit(Command::Node(NodeCommand::Drain { node: nth_node(sim, node) })))
         }
         Act::Activate { node } => {
-            drop(world.submit(Command::Node(NodeCommand::Activate { node: nth_node(world, node) })))
+            drop(sim.submit(Command::Node(NodeCommand::Activate { node: nth_node(sim, node) })))
         }
         Act::DeleteEnv { .. } | Act::DeleteApp { .. } | Act::Disable { .. } | Act::Remove { .. } => {
-            take_out(world, act);
+            take_out(sim, act);
         }
-        Act::Lag { node, passes } => {
-            world.machines.get_mut(&nth_node(world, node)).expect("listed").lag = passes
-        }
+        Act::Lag { node, passes } => sim.machines.get_mut(&nth_node(sim, node)).expect("listed").lag = passes,
         Act::Forget => {
             // A server restarts: it has seen nothing so far.
-            world.observed.since = world.now;
-            world.observed.nodes.clear();
+            sim.observed.since = sim.now;
+            sim.observed.nodes.clear();
         }
         Act::Run { passes } => (0..passes).for_each(|_| {
-            let _ = pass(world, fate);
+            let _ = pass(sim, fate);
         }),
     }
 }
 
 /// A confirmed removal is executed, or refused because it would leave something unknown.
-fn take_out(world: &mut World, act: &Act) {
-    let app = |world: &World, nth: u8| {
+fn take_out(sim: &mut SimCluster, act: &Act) {
+    let app = |sim: &SimCluster, nth: u8| {
         let called = if nth == 0 { "shop" } else { "blog" };
-        world.state.app_names.get(&(world.org, name(called))).copied()
+        sim.state.app_names.get(&(sim.org, name(called))).copied()
     };
     match *act {
         Act::DeleteEnv { app: nth } => {
-            let app = app(world, nth);
-            let env = app.and_then(|app| world.state.env_names.get(&(app, name("prod"))).copied());
-            env.map(|env| world.delete_env(env).expect("it is as shown"));
+            let app = app(sim, nth);
+            let env = app.and_then(|app| sim.state.env_names.get(&(app, name("prod"))).copied());
+            env.map(|env| sim.delete_env(env).expect("it is as shown"));
         }
         Act::DeleteApp { app: nth } => {
-            let app = app(world, nth);
-            app.map(|app| world.delete_app(app).expect("it is as shown"));
+            let app = app(sim, nth);
+            app.map(|app| sim.delete_app(app).expect("it is as shown"));
         }
-        Act::Disable { node } => drop(world.disable(nth_node(world, node)).expect("it is as shown")),
+        Act::Disable { node } => drop(sim.disable(nth_node(sim, node)).expect("it is as shown")),
         Act::Remove { node, said_off } => {
-            let id = nth_node(world, node);
+            let id = nth_node(sim, node);
             // The other instances still have a node and an edge.
             let is_last = |role| {
-                let has = |found: &&NodeId| world.machines[*found].roles.contains(&role);
-                world.machines.keys().filter(has).collect::<Vec<_>>() == [&id]
+                let has = |found: &&NodeId| sim.machines[*found].roles.contains(&role);
+                sim.machines.keys().filter(has).collect::<Vec<_>>() == [&id]
             };
-            let needed = world.state.nodes[&id].name == name("big")
+            let needed = sim.state.nodes[&id].name == name("big")
                 || is_last(NodeRole::Agent)
                 || is_last(NodeRole::Edge);
             if !needed {
                 // Once it has stopped what it had, the next try succeeds.
-                drop(world.disable(id).expect("it is as shown"));
-                drop(world.remove(id, if said_off { &[PARTIAL_VIEW_REMOVES_NOTHING] } else { &[] }));
+                drop(sim.disable(id).expect("it is as shown"));
+                drop(sim.remove(id, if said_off { &[PARTIAL_VIEW_REMOVES_NOTHING] } else { &[] }));
             }
         }
         _ => {}
     }
 }
 
-fn world(acts: &[Act]) -> World {
-    let mut world = World::new();
-    world.node("big", &[NodeRole::Agent], ByteSize::from_mib(16 << 10));
-    world.node("small-1", &[NodeRole::Agent], ByteSize::from_mib(200));
-    world.node("small-2", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(400));
-    world.node("edge-1", &[NodeRole::Edge], ByteSize::from_mib(0));
-    world.node("edge-2", &[NodeRole::Edge], ByteSize::from_mib(0));
-    acts.iter().for_each(|act| run(&mut world, act));
-    world
+fn sim(acts: &[Act]) -> SimCluster {
+    let mut sim = SimCluster::new();
+    sim.node("big", &[NodeRole::Agent], ByteSize::from_mib(16 << 10));
+    sim.node("small-1", &[NodeRole::Agent], ByteSize::from_mib(200));
+    sim.node("small-2", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(400));
+    sim.node("edge-1", &[NodeRole::Edge], ByteSize::from_mib(0));
+    sim.node("edge-2", &[NodeRole::Edge], ByteSize::from_mib(0));
+    acts.iter().for_each(|act| run(&mut sim, act));
+    sim
 }
 
 /// Everything comes back and stays well; passes until nothing moves any more.
-fn calm(world: &mut World) -> u32 {
-    for id in world.machines.keys().copied().collect::<Vec<_>>() {
-        let machine = world.machines.get_mut(&id).expect("listed");
+fn calm(sim: &mut SimCluster) -> u32 {
+    for id in sim.machines.keys().copied().collect::<Vec<_>>() {
+        let machine = sim.machines.get_mut(&id).expect("listed");
         (machine.up, machine.lag) = (true, 0);
-        drop(world.submit(Command::Node(NodeCommand::Activate { node: id })));
+        drop(sim.submit(Command::Node(NodeCommand::Activate { node: id })));
     }
     let mut quiet = 0;
     for passes in 0..400 {
-        let head = world.state.head;
-        let taken = pass(world, kind_fate);
-        quiet = if taken == 0 && head == world.state.head { quiet + 1 } else { 0 };
+        let head = sim.state.head;
+        let taken = pass(sim, kind_fate);
+        quiet = if taken == 0 && head == sim.state.head { quiet + 1 } else { 0 };
         // Longer than any wait there is: a backoff, a deadline, a drain.
         if quiet > 65 {
             return passes;
         }
     }
-    let lines: Vec<_> = world
+    let lines: Vec<_> = sim
         .state
         .envs
         .keys()
-        .flat_map(|env| plan::explain(&world.state, *env, &world.observed, world.now))
+        .flat_map(|env| plan::explain(&sim.state, *env, &sim.observed, sim.now))
         .collect();
-    let tail: Vec<_> = world.log.iter().rev().take(12).map(|e| format!("{} {:?}", e.id, e.event)).collect();
+    let tail: Vec<_> = sim.log.iter().rev().take(12).map(|e| format!("{} {:?}", e.id, e.event)).collect();
     panic!("the world does not come to rest: {lines:#?}\n{tail:#?}");
 }
 
-fn check_rest(world: &World) {
-    for (id, node) in &world.state.nodes {
+fn check_rest(sim: &SimCluster) {
+    for (id, node) in &sim.state.nodes {
         assert_eq!(node.health, NodeHealth::Reachable, "{}", node.name);
-        assert!(world.machines[id].up);
+        assert!(sim.machines[id].up);
     }
-    for (id, env) in &world.state.envs {
-        assert!(!world.state.is_deleted(*id), "what was deleted is forgotten");
-        assert_eq!(env.rolling, None, "{}: every deploy has ended", world.state.env_label(*id));
-        let lines = plan::explain(&world.state, *id, &world.observed, world.now);
+    for (id, env) in &sim.state.envs {
+        assert!(!sim.state.is_deleted(*id), "what was deleted is forgotten");
+        assert_eq!(env.rolling, None, "{}: every deploy has ended", sim.state.env_label(*id));
+        let lines = plan::explain(&sim.state, *id, &sim.observed, sim.now);
         assert!(
             lines.iter().all(|line| line.subject == "deploy" || line.why.ends_with("and is ready again")),
             "nothing to explain but a failed deploy and past crashes: {lines:?}"
         );
-        let Some(serving) = env.serving.and_then(|id| world.state.deploys.get(&id)) else { continue };
-        for process in world.state.releases[&serving.release].manifest.processes.keys() {
-            let ready = world
+        let Some(serving) = env.serving.and_then(|id| sim.state.deploys.get(&id)) else { continue };
+        for process in sim.state.releases[&serving.release].manifest.processes.keys() {
+            let ready = sim
                 .state
                 .instances_of(*id)
                 .filter(|(_, found)| found.process == *process && found.state == InstanceState::Ready);
             assert_eq!(
                 ready.count() as u32,
-                world.state.wanted(env)[process],
+                sim.state.wanted(env)[process],
                 "{process} of {}",
-                world.state.env_label(*id)
+                sim.state.env_label(*id)
             );
         }
     }
-    assert!(world.state.instances.values().all(|found| found.is_live()), "nothing is left half gone");
-    assert!(
-        world.state.routes.values().all(|route| route.state == holdfast_domain::state::RouteState::Active)
-    );
+    assert!(sim.state.instances.values().all(|found| found.is_live()), "nothing is left half gone");
+    assert!(sim.state.routes.values().all(|route| route.state == holdfast_domain::state::RouteState::Active));
 }
 
 fn config(cases: u32) -> ProptestConfig {
@@ -358,16 +353,16 @@ proptest! {
     /// Never oversubscribed, never below what must stay up, every step accepted (all checked inside
     /// the world), and at rest within bounded passes once the world behaves.
     #[test]
-    fn a_world_that_behaves_comes_to_rest(acts in prop::collection::vec(act(), 1..40)) {
-        let mut world = world(&acts);
-        calm(&mut world);
-        check_rest(&world);
+    fn healthy_cluster_converges(acts in prop::collection::vec(act(), 1..40)) {
+        let mut sim = sim(&acts);
+        calm(&mut sim);
+        check_rest(&sim);
     }
 }
 
 /// A server that has just restarted scaled down and let go of the only instance that edges knew.
 #[test]
-fn a_silent_edge_makes_no_ready_instance_a_surplus() {
+fn silent_edge_does_not_make_ready_instance_surplus() {
     let acts = [
         Act::Apply { app: 0, tag: 0, web: 2, worker: None, mib: 32, shape: 0 },
         Act::Run { passes: 4 },
@@ -377,9 +372,9 @@ fn a_silent_edge_makes_no_ready_instance_a_surplus() {
         Act::Crash { nth: 0 },
         Act::Run { passes: 1 },
     ];
-    let mut world = world(&acts);
-    calm(&mut world);
-    check_rest(&world);
+    let mut sim = sim(&acts);
+    calm(&mut sim);
+    check_rest(&sim);
 }
 
 proptest! {
@@ -388,7 +383,7 @@ proptest! {
     /// Equal inputs give equal logs; a log folds to the same state and views after being stored.
     #[test]
     fn a_log_folds_to_the_same_state_and_views(acts in prop::collection::vec(act(), 1..25)) {
-        let (first, second) = (world(&acts), world(&acts));
+        let (first, second) = (sim(&acts), sim(&acts));
         prop_assert_eq!(&first.log, &second.log);
         let mut state = State::default();
         let mut views = view::Views::new();

@@ -1,6 +1,6 @@
 //! `request_runs_once`: a request has at most one effect, whatever is sent again or late.
 
-use crate::world::{World, manifest, name};
+use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     Actor, Command, Context, DeployCommand, Done, Envelope, Event, Handled, NewToken, Rejection,
     RequestCommand, Role, TokenCommand, Verdict,
@@ -13,20 +13,20 @@ use proptest::prelude::*;
 
 const ASKER: Actor = Actor::Token(TokenId::from_u128(1));
 
-fn world() -> (World, EnvId) {
-    let mut world = World::new();
-    world.node("n1", &[NodeRole::Agent], ByteSize::from_mib(512));
-    world.apply(manifest("shop", "1", &[("web", 1, 32)], None)).expect("accepted");
-    let env = world.env("shop", "prod");
-    (world, env)
+fn sim() -> (SimCluster, EnvId) {
+    let mut sim = SimCluster::new();
+    sim.node("n1", &[NodeRole::Agent], ByteSize::from_mib(512));
+    sim.apply(manifest("shop", "1", &[("web", 1, 32)], None)).expect("accepted");
+    let env = sim.env("shop", "prod");
+    (sim, env)
 }
 
 fn scale(env: EnvId, to: u32) -> Command {
     Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: to })
 }
 
-fn ask(world: &mut World, id: RequestId, body: u8, command: &Command) -> Handled {
-    world.submit_as(ASKER, command, Some((id, [body; 32])), None)
+fn ask(sim: &mut SimCluster, id: RequestId, body: u8, command: &Command) -> Handled {
+    sim.submit_as(ASKER, command, Some((id, [body; 32])), None)
 }
 
 fn executed(settled: &Handled) -> Done {
@@ -37,79 +37,77 @@ fn executed(settled: &Handled) -> Done {
 }
 
 #[test]
-fn the_same_request_gets_the_verdict_it_got() {
-    let (mut world, env) = world();
-    let id = RequestId::from_parts(world.now, 1);
-    let done = executed(&ask(&mut world, id, 1, &scale(env, 3)));
-    let head = world.state.head;
-    assert_eq!(world.state.envs[&env].scale[&name("web")], 3);
-    world.ok(scale(env, 5));
-    match ask(&mut world, id, 1, &scale(env, 3)) {
+fn repeated_request_returns_original_result() {
+    let (mut sim, env) = sim();
+    let id = RequestId::from_parts(sim.now, 1);
+    let done = executed(&ask(&mut sim, id, 1, &scale(env, 3)));
+    let head = sim.state.head;
+    assert_eq!(sim.state.envs[&env].scale[&name("web")], 3);
+    sim.ok(scale(env, 5));
+    match ask(&mut sim, id, 1, &scale(env, 3)) {
         Handled::Repeated(decided) => {
             assert_eq!(decided.verdict, Verdict::Executed(done));
             assert_eq!(decided.event, head);
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(world.state.envs[&env].scale[&name("web")], 5, "it did not run again");
+    assert_eq!(sim.state.envs[&env].scale[&name("web")], 5, "it did not run again");
 }
 
 #[test]
 fn a_refusal_and_a_no_op_are_remembered_too() {
-    let (mut world, env) = world();
-    let refused = RequestId::from_parts(world.now, 1);
+    let (mut sim, env) = sim();
+    let refused = RequestId::from_parts(sim.now, 1);
     let bad = Command::Deploy(DeployCommand::Scale { env, process: name("cron"), replicas: 1 });
-    let first = ask(&mut world, refused, 1, &bad);
+    let first = ask(&mut sim, refused, 1, &bad);
     assert!(matches!(first, Handled::Decided { outcome: Err(Rejection::NoSuchProcess { .. }), .. }));
-    let Handled::Repeated(decided) = ask(&mut world, refused, 1, &bad) else {
-        panic!("it was decided before")
-    };
+    let Handled::Repeated(decided) = ask(&mut sim, refused, 1, &bad) else { panic!("it was decided before") };
     let Verdict::Refused { code, text } = &decided.verdict else { panic!("{decided:?}") };
     assert_eq!(code, "no_such_process");
     assert!(text.contains("it has web"), "{text}");
-    let idle = RequestId::from_parts(world.now, 2);
-    let done = executed(&ask(&mut world, idle, 2, &scale(env, 1)));
+    let idle = RequestId::from_parts(sim.now, 2);
+    let done = executed(&ask(&mut sim, idle, 2, &scale(env, 1)));
     assert_eq!(done.summary, "web is at 1 already");
-    assert!(matches!(ask(&mut world, idle, 2, &scale(env, 1)), Handled::Repeated(_)));
+    assert!(matches!(ask(&mut sim, idle, 2, &scale(env, 1)), Handled::Repeated(_)));
 }
 
 #[test]
-fn another_body_or_another_asker_is_refused() {
-    let (mut world, env) = world();
-    let id = RequestId::from_parts(world.now, 1);
-    executed(&ask(&mut world, id, 1, &scale(env, 3)));
-    let head = world.state.head;
-    let other_body = ask(&mut world, id, 2, &scale(env, 4));
+fn rejects_reused_id_with_different_body_or_actor() {
+    let (mut sim, env) = sim();
+    let id = RequestId::from_parts(sim.now, 1);
+    executed(&ask(&mut sim, id, 1, &scale(env, 3)));
+    let head = sim.state.head;
+    let other_body = ask(&mut sim, id, 2, &scale(env, 4));
     assert_eq!(other_body, Handled::Rejected(Rejection::RequestReused(id)));
     let other = Actor::Token(TokenId::from_u128(2));
-    let other_asker = world.submit_as(other, &scale(env, 3), Some((id, [1; 32])), None);
+    let other_asker = sim.submit_as(other, &scale(env, 3), Some((id, [1; 32])), None);
     assert_eq!(other_asker, Handled::Rejected(Rejection::RequestReused(id)));
-    assert_eq!(world.state.head, head, "nothing was written");
+    assert_eq!(sim.state.head, head, "nothing was written");
 }
 
 #[test]
 fn a_voided_request_stays_voided() {
-    let (mut world, env) = world();
-    let (id, voiding) = (RequestId::from_parts(world.now, 1), RequestId::from_parts(world.now, 2));
-    executed(&ask(&mut world, voiding, 9, &Command::Request(RequestCommand::Void { request: id })));
+    let (mut sim, env) = sim();
+    let (id, voiding) = (RequestId::from_parts(sim.now, 1), RequestId::from_parts(sim.now, 2));
+    executed(&ask(&mut sim, voiding, 9, &Command::Request(RequestCommand::Void { request: id })));
     for body in [1, 2] {
-        let late = ask(&mut world, id, body, &scale(env, 3));
+        let late = ask(&mut sim, id, body, &scale(env, 3));
         assert_eq!(late, Handled::Rejected(Rejection::Voided(id)));
     }
-    assert_eq!(world.state.wanted(&world.state.envs[&env])[&name("web")], 1);
-    let again = world.ok(Command::Request(RequestCommand::Void { request: id }));
+    assert_eq!(sim.state.wanted(&sim.state.envs[&env])[&name("web")], 1);
+    let again = sim.ok(Command::Request(RequestCommand::Void { request: id }));
     assert!(again.is_empty(), "voiding twice is voiding once");
 }
 
 #[test]
-fn an_executed_request_cannot_be_voided_nor_can_a_request_void_itself() {
-    let (mut world, env) = world();
-    let id = RequestId::from_parts(world.now, 1);
-    executed(&ask(&mut world, id, 1, &scale(env, 3)));
-    let late = world.submit(Command::Request(RequestCommand::Void { request: id })).expect_err("it ran");
+fn cannot_void_executed_request_or_self() {
+    let (mut sim, env) = sim();
+    let id = RequestId::from_parts(sim.now, 1);
+    executed(&ask(&mut sim, id, 1, &scale(env, 3)));
+    let late = sim.submit(Command::Request(RequestCommand::Void { request: id })).expect_err("it ran");
     assert!(late.to_string().contains("is executed at event"), "{late}");
-    let own = RequestId::from_parts(world.now, 2);
-    let settled = ask(&mut world, own, 1, &Command::Request(RequestCommand::Void { request: own }));
+    let own = RequestId::from_parts(sim.now, 2);
+    let settled = ask(&mut sim, own, 1, &Command::Request(RequestCommand::Void { request: own }));
     assert!(
         matches!(settled, Handled::Decided { outcome: Err(Rejection::RequestReused(_)), .. }),
         "{settled:?}"
@@ -117,32 +115,33 @@ fn an_executed_request_cannot_be_voided_nor_can_a_request_void_itself() {
 }
 
 #[test]
-fn the_horizon_only_moves_forward_and_forgetting_never_doubles() {
-    let (mut world, env) = world();
-    let id = RequestId::from_parts(world.now, 1);
-    executed(&ask(&mut world, id, 1, &scale(env, 3)));
-    world.wait(limits::REQUEST_HORIZON);
-    world.wait(DurationMs::from_secs(1200));
-    let step = garbage(&world.state, world.now).pop().expect("the horizon lags");
-    world.step(step);
-    assert!(world.state.requests.get(id).is_none(), "the verdict is forgotten");
-    assert_eq!(world.state.requests.count(ASKER), 0);
-    assert!(garbage(&world.state, world.now).is_empty(), "not again at once");
-    let horizon = world.state.requests.horizon();
-    let late = ask(&mut world, id, 1, &scale(env, 3));
+fn horizon_is_monotonic_and_eviction_never_reexecutes() {
+    let (mut sim, env) = sim();
+    let id = RequestId::from_parts(sim.now, 1);
+    executed(&ask(&mut sim, id, 1, &scale(env, 3)));
+    sim.wait(limits::REQUEST_ID_TTL);
+    sim.wait(DurationMs::from_secs(1200));
+    let step = garbage(&sim.state, sim.now).pop().expect("the horizon lags");
+    sim.step(step);
+    assert!(sim.state.requests.get(id).is_none(), "the verdict is forgotten");
+    assert_eq!(sim.state.requests.count(ASKER), 0);
+    assert!(garbage(&sim.state, sim.now).is_empty(), "not again at once");
+    let horizon = sim.state.requests.horizon();
+    let late = ask(&mut sim, id, 1, &scale(env, 3));
     assert!(matches!(late, Handled::Rejected(Rejection::RequestExpired { .. })), "{late:?}");
-    assert!(world.ok(Command::Request(RequestCommand::MoveHorizon { to: Timestamp::ZERO })).is_empty());
-    assert_eq!(world.state.requests.horizon(), horizon);
-    let ahead = RequestId::from_parts(world.now.plus(limits::REQUEST_AHEAD).plus(DurationMs::from_ms(1)), 1);
-    let early = ask(&mut world, ahead, 1, &scale(env, 3));
+    assert!(sim.ok(Command::Request(RequestCommand::MoveHorizon { to: Timestamp::ZERO })).is_empty());
+    assert_eq!(sim.state.requests.horizon(), horizon);
+    let ahead =
+        RequestId::from_parts(sim.now.plus(limits::REQUEST_ID_SKEW_MAX).plus(DurationMs::from_ms(1)), 1);
+    let early = ask(&mut sim, ahead, 1, &scale(env, 3));
     assert!(matches!(early, Handled::Rejected(Rejection::RequestAhead { .. })), "{early:?}");
 }
 
 /// A token that writes two hundred times in a second, until the memory is full.
 #[test]
-fn who_writes_without_end_is_never_refused_for_it_and_forgetting_never_doubles() {
-    let (mut world, env) = world();
-    let (first, spacing) = (world.now, 5);
+fn sustained_writes_are_accepted_and_never_reexecuted() {
+    let (mut sim, env) = sim();
+    let (first, spacing) = (sim.now, 5);
     let id = |nth: u64| RequestId::from_parts(first.plus(DurationMs::from_ms(nth * spacing)), 1);
     let last = holdfast_domain::VERDICTS as u64;
     for nth in 0..=last {
@@ -151,7 +150,7 @@ fn who_writes_without_end_is_never_refused_for_it_and_forgetting_never_doubles()
         let event = Event::RequestDecided { request: id(nth), principal, body, verdict };
         let (at, sequence) = (id(nth).time(), 1);
         let envelope = Envelope {
-            id: world.state.head.next(),
+            id: sim.state.head.next(),
             epoch: Epoch::new(1),
             at,
             actor: ASKER,
@@ -160,43 +159,43 @@ fn who_writes_without_end_is_never_refused_for_it_and_forgetting_never_doubles()
             sequence,
             event,
         };
-        world.state.apply(&envelope);
+        sim.state.apply(&envelope);
     }
     // No client waits for an answer that was forgotten meanwhile.
-    let soon = first.plus(limits::VERDICT_KEPT);
+    let soon = first.plus(limits::VERDICT_RETENTION_MIN);
     let Some(Step { command: Command::Request(RequestCommand::MoveHorizon { to }), .. }) =
-        garbage(&world.state, soon).pop()
+        garbage(&sim.state, soon).pop()
     else {
         panic!("it is full")
     };
     assert_eq!(to, first);
-    world.now = id(last).time();
-    let step = garbage(&world.state, world.now).pop().expect("it is full");
+    sim.now = id(last).time();
+    let step = garbage(&sim.state, sim.now).pop().expect("it is full");
     let Command::Request(RequestCommand::MoveHorizon { to }) = step.command else { panic!("{step:?}") };
-    world.state.apply(&Envelope {
-        id: world.state.head.next(),
+    sim.state.apply(&Envelope {
+        id: sim.state.head.next(),
         epoch: Epoch::new(1),
-        at: world.now,
+        at: sim.now,
         actor: Actor::System,
         request: None,
         cause: None,
         sequence: 1,
         event: Event::HorizonMoved { to },
     });
-    assert_eq!(world.state.requests.len(), holdfast_domain::VERDICTS / 10 * 9);
-    assert_eq!(garbage(&world.state, world.now), [], "there is room for a while");
+    assert_eq!(sim.state.requests.len(), holdfast_domain::VERDICTS / 10 * 9);
+    assert_eq!(garbage(&sim.state, sim.now), [], "there is room for a while");
     // At this pace a lost answer is found again for 37 minutes.
-    assert!(world.now.since(to) > DurationMs::from_secs(37 * 60));
+    assert!(sim.now.since(to) > DurationMs::from_secs(37 * 60));
     let ask = |nth: u64| {
         let context = Context {
-            now: world.now,
+            now: sim.now,
             actor: ASKER,
             judged: None,
             request: Some((id(nth), [1; 32])),
             cause: None,
             random: 1,
         };
-        holdfast_domain::handle(&world.state, &scale(env, 2), &context)
+        holdfast_domain::handle(&sim.state, &scale(env, 2), &context)
     };
     let forgotten = last - holdfast_domain::VERDICTS as u64 / 10 * 9;
     let late = ask(forgotten);
@@ -226,28 +225,28 @@ proptest! {
     /// Regardless of who resends it and of what was forgotten meanwhile.
     #[test]
     fn a_request_runs_once_and_never_after_it_was_voided(all in prop::collection::vec(sent(), 1..120)) {
-        let (mut world, env) = world();
-        let first = world.now;
+        let (mut sim, env) = sim();
+        let first = sim.now;
         let mut over = std::collections::BTreeSet::new();
         for sent in all {
-            world.wait(DurationMs::from_ms(10));
+            sim.wait(DurationMs::from_ms(10));
             // Some ids are a little ahead of the clock, and some are late.
             let id = |nth: u8| RequestId::from_parts(first.plus(DurationMs::from_ms(u64::from(nth) * 30)), 1);
             let by = |nth: u8| Actor::Token(TokenId::from_u128(1 + u128::from(nth)));
             match sent {
                 Sent::Write(nth, actor) => {
-                    let settled = world.submit_as(by(actor), &scale(env, 2), Some((id(nth), [1; 32])), None);
+                    let settled = sim.submit_as(by(actor), &scale(env, 2), Some((id(nth), [1; 32])), None);
                     prop_assert!(!matches!(settled, Handled::Decided { .. }) || over.insert(nth), "{nth} ran twice");
                 }
                 Sent::Void(nth, actor) => {
-                    let voided = world.submit_as(by(actor), &Command::Request(RequestCommand::Void { request: id(nth) }), None, None);
+                    let voided = sim.submit_as(by(actor), &Command::Request(RequestCommand::Void { request: id(nth) }), None, None);
                     if matches!(voided, Handled::Decided { outcome: Ok(_), .. }) {
                         over.insert(nth);
                     }
                 }
                 Sent::Forget(left) => {
-                    if let Some(to) = world.state.requests.horizon_for(left.into()) {
-                        world.ok(Command::Request(RequestCommand::MoveHorizon { to }));
+                    if let Some(to) = sim.state.requests.horizon_for(left.into()) {
+                        sim.ok(Command::Request(RequestCommand::MoveHorizon { to }));
                     }
                 }
             }
@@ -257,45 +256,45 @@ proptest! {
 
 /// The token expires between authentication and the decision on the command.
 #[test]
-fn nothing_new_is_done_in_the_name_of_a_token_that_was_revoked_before_its_turn() {
-    let (mut world, env) = world();
-    let token = made(&mut world, None);
+fn rejects_queued_command_of_revoked_token() {
+    let (mut sim, env) = sim();
+    let token = made(&mut sim, None);
     let asker = Actor::Token(token);
-    let id = |world: &World, nth| RequestId::from_parts(world.now, nth);
-    let before = id(&world, 1);
-    executed(&world.submit_as(asker, &scale(env, 3), Some((before, [1; 32])), None));
-    world.ok(Command::Token(TokenCommand::Revoke { token }));
-    let head = world.state.head;
-    let told = world.submit_as(asker, &scale(env, 3), Some((before, [1; 32])), None);
-    assert!(matches!(told, Handled::Repeated(_)), "what was decided is still told: {told:?}");
-    let (late, voiding) = (id(&world, 2), id(&world, 3));
+    let id = |sim: &SimCluster, nth| RequestId::from_parts(sim.now, nth);
+    let before = id(&sim, 1);
+    executed(&sim.submit_as(asker, &scale(env, 3), Some((before, [1; 32])), None));
+    sim.ok(Command::Token(TokenCommand::Revoke { token }));
+    let head = sim.state.head;
+    let outcome = sim.submit_as(asker, &scale(env, 3), Some((before, [1; 32])), None);
+    assert!(matches!(outcome, Handled::Repeated(_)), "what was decided is still told: {outcome:?}");
+    let (late, voiding) = (id(&sim, 2), id(&sim, 3));
     let void = Command::Request(RequestCommand::Void { request: late });
     for (command, request) in
         [(&scale(env, 5), Some((late, [2; 32]))), (&void, Some((voiding, [3; 32]))), (&scale(env, 5), None)]
     {
-        let settled = world.submit_as(asker, command, request, None);
+        let settled = sim.submit_as(asker, command, request, None);
         assert_eq!(settled, Handled::Rejected(Rejection::TokenDead), "{command:?}");
     }
     assert_eq!(Rejection::TokenDead.code(), "unauthenticated");
-    assert_eq!(world.state.head, head, "nothing was written, so the request is not remembered");
-    assert_eq!(world.state.envs[&env].scale[&name("web")], 3);
+    assert_eq!(sim.state.head, head, "nothing was written, so the request is not remembered");
+    assert_eq!(sim.state.envs[&env].scale[&name("web")], 3);
 }
 
 #[test]
-fn a_token_that_ended_by_itself_before_its_turn_does_nothing_either() {
-    let (mut world, env) = world();
-    let ends = world.now.plus(DurationMs::from_secs(60));
-    let asker = Actor::Token(made(&mut world, Some(ends)));
-    world.wait(DurationMs::from_secs(59));
-    let scaled = |world: &mut World, to| world.submit_as(asker, &scale(env, to), None, None);
-    executed(&scaled(&mut world, 3));
-    world.wait(DurationMs::from_secs(1));
-    assert_eq!(scaled(&mut world, 4), Handled::Rejected(Rejection::TokenDead));
+fn rejects_queued_command_of_expired_token() {
+    let (mut sim, env) = sim();
+    let ends = sim.now.plus(DurationMs::from_secs(60));
+    let asker = Actor::Token(made(&mut sim, Some(ends)));
+    sim.wait(DurationMs::from_secs(59));
+    let scaled = |sim: &mut SimCluster, to| sim.submit_as(asker, &scale(env, to), None, None);
+    executed(&scaled(&mut sim, 3));
+    sim.wait(DurationMs::from_secs(1));
+    assert_eq!(scaled(&mut sim, 4), Handled::Rejected(Rejection::TokenDead));
 }
 
-fn made(world: &mut World, expires: Option<Timestamp>) -> TokenId {
+fn made(sim: &mut SimCluster, expires: Option<Timestamp>) -> TokenId {
     let token = NewToken { name: name("ci"), hash: [9; 32], expires };
-    let events = world.ok(Command::Token(TokenCommand::Create { org: world.org, role: Role::Owner, token }));
+    let events = sim.ok(Command::Token(TokenCommand::Create { org: sim.org, role: Role::Owner, token }));
     let Event::TokenCreated { token, .. } = events[0] else { panic!("a token") };
     token
 }

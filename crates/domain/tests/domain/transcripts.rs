@@ -4,7 +4,7 @@
 //! are what happened, written by the test itself when `UPDATE_TRANSCRIPTS=1` is set. Ids are
 //! replaced by names in the order they come up: `web.1`, `release.2`, `deploy.1`.
 
-use crate::world::{World, manifest, name, speaking};
+use crate::sim_cluster::{SimCluster, manifest, name, speaking};
 use holdfast_domain::{
     Actor, Command, DeployCommand, DeployFailure, Event, Handled, InstanceCommand, NewToken, NodeCommand,
     Rejection, RequestCommand, Role, TokenCommand, Verdict, node_plans, plan, state::InstanceState,
@@ -17,7 +17,7 @@ use holdfast_types::{
 use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
 
 struct Story {
-    world: World,
+    sim: SimCluster,
     /// What an id is called, by its text.
     names: Vec<(String, String)>,
     counts: BTreeMap<String, u32>,
@@ -32,61 +32,61 @@ fn check(feature: &str) {
     let path =
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts").join(format!("{feature}.txt"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let told = tell(&text);
+    let transcript = tell(&text);
     if std::env::var_os("UPDATE_TRANSCRIPTS").is_some() {
-        std::fs::write(&path, told).expect("tests/transcripts can be written");
+        std::fs::write(&path, transcript).expect("tests/transcripts can be written");
         return;
     }
-    assert!(text == told, "{feature} went otherwise (UPDATE_TRANSCRIPTS=1 rewrites it):\n{told}");
+    assert!(text == transcript, "{feature} went otherwise (UPDATE_TRANSCRIPTS=1 rewrites it):\n{transcript}");
 }
 
 /// Runs every `given` and `when` line and puts what happened under each `then`.
 fn tell(text: &str) -> String {
-    let mut told = String::new();
-    for (nth, scene) in text.split("\n\n\n").enumerate() {
+    let mut transcript = String::new();
+    for (nth, fixture) in text.split("\n\n\n").enumerate() {
         if nth > 0 {
-            told.push_str("\n\n\n");
+            transcript.push_str("\n\n\n");
         }
         let mut story = Story::new();
         let mut section = "";
-        for line in scene.trim_end().lines() {
+        for line in fixture.trim_end().lines() {
             let first = line.split(' ').next().unwrap_or("");
             if ["given", "when", "then"].contains(&first) {
                 section = first;
             }
             match (section, line) {
                 ("then", "then") => {
-                    let said = story.speak();
-                    let said = if said.trim().is_empty() { "  nothing" } else { said.trim_end() };
-                    let _ = writeln!(told, "then\n{said}");
+                    let output = story.speak();
+                    let output = if output.trim().is_empty() { "  nothing" } else { output.trim_end() };
+                    let _ = writeln!(transcript, "then\n{output}");
                 }
                 ("then", _) if !line.is_empty() => {}
                 ("given" | "when", _) if line.starts_with("  ") => {
-                    let _ = writeln!(told, "{line}");
+                    let _ = writeln!(transcript, "{line}");
                     story.run(line.trim());
                     if section == "given" {
-                        story.said = story.world.log.len();
+                        story.said = story.sim.log.len();
                         story.name_all();
                         story.out.clear();
                     }
                 }
                 _ => {
-                    let _ = writeln!(told, "{line}");
+                    let _ = writeln!(transcript, "{line}");
                 }
             }
         }
-        told.truncate(told.trim_end().len());
+        transcript.truncate(transcript.trim_end().len());
     }
-    told.push('\n');
-    told
+    transcript.push('\n');
+    transcript
 }
 
 impl Story {
     fn new() -> Self {
-        let world = World::new();
-        let said = world.log.len();
+        let sim = SimCluster::new();
+        let said = sim.log.len();
         Self {
-            world,
+            sim,
             names: Vec::new(),
             counts: BTreeMap::new(),
             instances: BTreeMap::new(),
@@ -142,7 +142,7 @@ impl Story {
     }
 
     fn name_all(&mut self) {
-        let events: Vec<Event> = self.world.log.iter().map(|envelope| envelope.event.clone()).collect();
+        let events: Vec<Event> = self.sim.log.iter().map(|envelope| envelope.event.clone()).collect();
         self.names.clear();
         self.counts.clear();
         events.iter().for_each(|event| self.learn(event));
@@ -160,8 +160,8 @@ impl Story {
     fn tell_events(&mut self) {
         self.name_all();
         let news: Vec<Event> =
-            self.world.log[self.said..].iter().map(|envelope| envelope.event.clone()).collect();
-        self.said = self.world.log.len();
+            self.sim.log[self.said..].iter().map(|envelope| envelope.event.clone()).collect();
+        self.said = self.sim.log.len();
         for event in news {
             let line = self.plain(&render(&event));
             let _ = writeln!(self.out, "  {line}");
@@ -184,7 +184,7 @@ impl Story {
     }
 
     fn submit(&mut self, command: Command) {
-        if let Err(rejection) = self.world.submit(command) {
+        if let Err(rejection) = self.sim.submit(command) {
             self.refused(&rejection);
         }
     }
@@ -205,7 +205,7 @@ impl Story {
                 let size: ByteSize = size.parse().expect("a size");
                 let role = |role: &&str| if *role == "edge" { NodeRole::Edge } else { NodeRole::Agent };
                 let roles: Vec<NodeRole> = roles.iter().map(role).collect();
-                self.world.node(text, &roles, size);
+                self.sim.node(text, &roles, size);
             }
             ["apply", tag, ref rest @ ..] => self.apply("shop", tag, rest),
             ["apply-as", app, tag, ref rest @ ..] => self.apply(app, tag, rest),
@@ -215,15 +215,15 @@ impl Story {
             }
             ["report", called, ref rest @ ..] => {
                 let id = self.instance(called);
-                self.world.report(id, change(rest));
+                self.sim.report(id, change(rest));
             }
             ["report-again", called, ref rest @ ..] => self.report_again(called, &change(rest)),
             ["node-drain", text] => {
-                let node = self.world.node_named(text);
+                let node = self.sim.node_named(text);
                 self.submit(Command::Node(NodeCommand::Drain { node }));
             }
             ["node-activate", text] => {
-                let node = self.world.node_named(text);
+                let node = self.sim.node_named(text);
                 self.submit(Command::Node(NodeCommand::Activate { node }));
             }
             ["delete-env" | "delete-app" | "node-disable" | "node-remove", ..] => self.take_out(&words),
@@ -231,20 +231,20 @@ impl Story {
             ["starts", text] => self.machine(text).up = true,
             ["edge-waits", text] => self.machine(text).lag = u32::MAX,
             ["edge-takes", text] => self.machine(text).lag = 0,
-            ["leases"] => self.world.lease_all(),
-            ["plan"] => drop(self.world.plan()),
-            ["wait", span] => self.world.wait(span.parse().expect("a span")),
+            ["leases"] => self.sim.lease_all(),
+            ["plan"] => drop(self.sim.plan()),
+            ["wait", span] => self.sim.wait(span.parse().expect("a span")),
             ["pass", count] => (0..count.parse::<u32>().expect("a number")).for_each(|_| {
-                self.world.wait(holdfast_types::DurationMs::from_secs(1));
-                self.world.lease_all();
-                self.world.agents(&mut |_, _| Change::Ready);
-                self.world.plan();
+                self.sim.wait(holdfast_types::DurationMs::from_secs(1));
+                self.sim.lease_all();
+                self.sim.agents(&mut |_, _| Change::Ready);
+                self.sim.plan();
             }),
             ["explain"] => self.explain(),
             ["way-back"] => {
-                let env = self.world.env("shop", "prod");
-                let latest = self.world.state.envs[&env].latest.expect("there was a deploy");
-                let text = plan::way_back(&self.world.state, latest);
+                let env = self.sim.env("shop", "prod");
+                let latest = self.sim.state.envs[&env].latest.expect("there was a deploy");
+                let text = plan::way_back(&self.sim.state, latest);
                 self.note(&format!("way back: {}", text.unwrap_or_else(|| "not needed".into())));
             }
             ["instances"] => self.instances(),
@@ -259,43 +259,43 @@ impl Story {
             ["request", called, ref rest @ ..] => self.request(called, 1, &rest.join(" ")),
             ["request-changed", called, ref rest @ ..] => self.request(called, 2, &rest.join(" ")),
             ["horizon"] => {
-                let steps = plan::garbage(&self.world.state, self.world.now);
-                steps.into_iter().for_each(|step| drop(self.world.step(step)));
+                let steps = plan::garbage(&self.sim.state, self.sim.now);
+                steps.into_iter().for_each(|step| drop(self.sim.step(step)));
             }
             _ => panic!("no such line: {line}"),
         }
     }
 
     fn take_out(&mut self, words: &[&str]) {
-        let told = match *words {
+        let result = match *words {
             ["delete-env"] => {
-                let env = self.world.env("shop", "prod");
-                self.world.delete_env(env)
+                let env = self.sim.env("shop", "prod");
+                self.sim.delete_env(env)
             }
             ["delete-app", text] => {
-                let app = self.world.state.app_names[&(self.world.org, name(text))];
-                self.world.delete_app(app)
+                let app = self.sim.state.app_names[&(self.sim.org, name(text))];
+                self.sim.delete_app(app)
             }
-            ["node-disable", text] => self.world.disable(self.world.node_named(text)),
-            ["node-remove", text, ref said @ ..] => self.world.remove(self.world.node_named(text), said),
+            ["node-disable", text] => self.sim.disable(self.sim.node_named(text)),
+            ["node-remove", text, ref flags @ ..] => self.sim.remove(self.sim.node_named(text), flags),
             _ => panic!("no such line: {words:?}"),
         };
-        drop(told.map_err(|rejection| self.refused(&rejection)));
+        drop(result.map_err(|rejection| self.refused(&rejection)));
     }
 
     fn token(&mut self, text: &str, role: &str, span: &[&str]) {
         let role = if role == "owner" { Role::Owner } else { Role::Viewer };
-        let expires = span.first().map(|span| self.world.now.plus(span.parse().expect("a span")));
+        let expires = span.first().map(|span| self.sim.now.plus(span.parse().expect("a span")));
         let mut hash = [4; 32];
         hash[..text.len()].copy_from_slice(text.as_bytes());
         let token = NewToken { name: name(text), hash, expires };
-        let org = self.world.org;
+        let org = self.sim.org;
         self.submit(Command::Token(TokenCommand::Create { org, role, token }));
     }
 
-    fn machine(&mut self, text: &str) -> &mut crate::world::Machine {
-        let node = self.world.node_named(text);
-        self.world.machines.get_mut(&node).expect("a node of this world")
+    fn machine(&mut self, text: &str) -> &mut crate::sim_cluster::Machine {
+        let node = self.sim.node_named(text);
+        self.sim.machines.get_mut(&node).expect("a node of this world")
     }
 
     /// `web=2` is a process and its replicas, `web=2@64` with its cap in Mi, a word with a dot a host,
@@ -325,13 +325,13 @@ impl Story {
         if rest.contains(&"recreate") {
             declared.deploy.strategy = Strategy::Recreate;
         }
-        if let Err(rejection) = self.world.apply(declared) {
+        if let Err(rejection) = self.sim.apply(declared) {
             self.refused(&rejection);
         }
     }
 
     fn command(&mut self, line: &str) -> Command {
-        let env = self.world.env("shop", "prod");
+        let env = self.sim.env("shop", "prod");
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
             ["scale", to] => {
@@ -348,7 +348,7 @@ impl Story {
             }
             ["rollback", number] => {
                 let number: usize = number.parse().expect("a number");
-                let release = Some(self.world.state.envs[&env].releases[number - 1]);
+                let release = Some(self.sim.state.envs[&env].releases[number - 1]);
                 Command::Deploy(DeployCommand::Rollback { env, release, ports: Default::default() })
             }
             ["void", called] => {
@@ -360,7 +360,7 @@ impl Story {
     }
 
     fn request_id(&mut self, called: &str) -> RequestId {
-        let fresh = RequestId::from_parts(self.world.now, self.requests.len() as u128 + 1);
+        let fresh = RequestId::from_parts(self.sim.now, self.requests.len() as u128 + 1);
         *self.requests.entry(called.to_owned()).or_insert(fresh)
     }
 
@@ -368,7 +368,7 @@ impl Story {
         let id = self.request_id(called);
         let command = self.command(line);
         let actor = Actor::Token(TokenId::from_u128(77));
-        match self.world.submit_as(actor, &command, Some((id, [body; 32])), None) {
+        match self.sim.submit_as(actor, &command, Some((id, [body; 32])), None) {
             Handled::Decided { outcome: Ok(done), .. } => self.note(&format!("answer: {}", done.summary)),
             Handled::Decided { outcome: Err(rejection), .. } => self.refused(&rejection),
             Handled::Repeated(decided) => self.note(&format!("as before: {}", verdict(&decided.verdict))),
@@ -378,11 +378,11 @@ impl Story {
 
     fn report_again(&mut self, called: &str, change: &Change) {
         let instance = self.instance(called);
-        let found = &self.world.state.instances[&instance];
-        let (node, sequence, at) = (found.node, found.report, self.world.now);
+        let found = &self.sim.state.instances[&instance];
+        let (node, sequence, at) = (found.node, found.report, self.sim.now);
         let transitions =
             vec![holdfast_types::plan::Transition { instance, sequence, at, change: change.clone() }];
-        if self.world.ok(Command::Instance(InstanceCommand::Report { node, transitions })).is_empty() {
+        if self.sim.ok(Command::Instance(InstanceCommand::Report { node, transitions })).is_empty() {
             self.note("nothing new");
         }
     }
@@ -404,8 +404,8 @@ impl Story {
     }
 
     fn explain(&mut self) {
-        let env = self.world.env("shop", "prod");
-        let lines = plan::explain(&self.world.state, env, &self.world.observed, self.world.now);
+        let env = self.sim.env("shop", "prod");
+        let lines = plan::explain(&self.sim.state, env, &self.sim.observed, self.sim.now);
         if lines.is_empty() {
             self.note("all is as wanted");
         }
@@ -417,25 +417,25 @@ impl Story {
 
     /// What edges are told of every route, as they will use it.
     fn backends(&mut self) {
-        for route in node_plans::edge_plan(&self.world.state, "test").routes.values() {
+        for route in node_plans::edge_plan(&self.sim.state, "test").routes.values() {
             let RouteMatch::Tls { host } = &route.matches else { panic!("only names here") };
-            let told = |backend: &Backend| {
+            let described = |backend: &Backend| {
                 let proxy_protocol = backend.proxy_protocol.unwrap_or(route.proxy_protocol);
                 format!("{} at port {}, proxy {proxy_protocol:?}", backend.instance, backend.address.port())
             };
-            let told: Vec<String> = route.backends.iter().map(told).collect();
-            let told = if told.is_empty() { "nobody".into() } else { told.join("; ") };
-            self.note(&format!("{host} leads to {told}"));
+            let described: Vec<String> = route.backends.iter().map(described).collect();
+            let described = if described.is_empty() { "nobody".into() } else { described.join("; ") };
+            self.note(&format!("{host} leads to {described}"));
         }
     }
 
     fn instances(&mut self) {
         self.name_all();
         for (called, id) in self.instances.clone() {
-            let state = self.world.state.instances.get(&id).map(|found| {
+            let state = self.sim.state.instances.get(&id).map(|found| {
                 let released =
                     if found.released && found.state == InstanceState::Draining { ", released" } else { "" };
-                format!("{:?}{released} on {}", found.state, self.world.state.nodes[&found.node].name)
+                format!("{:?}{released} on {}", found.state, self.sim.state.nodes[&found.node].name)
                     .to_lowercase()
             });
             self.note(&format!("{called} is {}", state.unwrap_or_else(|| "gone".into())));

@@ -1,6 +1,6 @@
 //! Views fail alone, and are the same when they are folded anew.
 
-use crate::world::{World, manifest};
+use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::{
     Envelope, Event,
     view::{self, Checkpointed, Fault, View, Views},
@@ -8,15 +8,15 @@ use holdfast_domain::{
 use holdfast_types::{ByteSize, DeployId, EventId, plan::NodeRole};
 
 fn log() -> Vec<Envelope> {
-    let mut world = World::new();
-    world.node("n1", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(512));
-    world.apply(manifest("shop", "1", &[("web", 2, 32)], Some("shop.example"))).expect("accepted");
+    let mut sim = SimCluster::new();
+    sim.node("n1", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(512));
+    sim.apply(manifest("shop", "1", &[("web", 2, 32)], Some("shop.example"))).expect("accepted");
     for _ in 0..8 {
-        world.lease_all();
-        world.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
-        world.plan();
+        sim.lease_all();
+        sim.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
+        sim.plan();
     }
-    world.log
+    sim.log
 }
 
 fn folded(log: &[Envelope]) -> Views {
@@ -45,7 +45,7 @@ impl View for Fragile {
 }
 
 #[test]
-fn a_view_that_cannot_go_on_stays_at_its_checkpoint() {
+fn failed_view_stays_at_checkpoint() {
     let log = log();
     let mut held =
         Checkpointed { view: Fragile { poison: 5, count: 0 }, checkpoint: EventId::ZERO, quarantine: None };
@@ -58,7 +58,7 @@ fn a_view_that_cannot_go_on_stays_at_its_checkpoint() {
 }
 
 #[test]
-fn one_quarantined_view_does_not_hold_the_others_up_and_is_rebuilt_from_the_log() {
+fn quarantined_view_blocks_no_others_and_is_rebuilt() {
     let mut log = log();
     let mut views = folded(&log);
     // The log has no such event: it stands for a view that is wrong about something.
@@ -92,7 +92,7 @@ fn a_gap_quarantines_every_view_instead_of_being_skipped() {
 }
 
 #[test]
-fn fingerprints_tell_rows_and_checkpoints_apart() {
+fn fingerprints_differ_by_rows_and_checkpoint() {
     let log = log();
     for name in view::NAMES {
         let mut seen: Vec<[u8; 32]> =

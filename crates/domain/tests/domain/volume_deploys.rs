@@ -1,6 +1,6 @@
 //! Deploys of processes with volumes: placement, hand-overs, failures, lost nodes.
 
-use crate::world::{World, crashed, decision, manifest, name};
+use crate::sim_cluster::{SimCluster, crashed, decision, manifest, name};
 use holdfast_domain::{
     Command, Content, DeployCommand, InstanceCommand, NodeCommand, PARTIAL_VIEW_REMOVES_NOTHING, Ports,
     SchedulerCommand, node_plans, plan,
@@ -47,8 +47,8 @@ fn bare(tag: &str, replicas: u32) -> Manifest {
 }
 
 /// Hosts of 1 GiB of memory, whose agents know volumes. The files of each volume take 50 MiB.
-struct Scene {
-    world: World,
+struct VolumeDeployFixture {
+    sim: SimCluster,
     nodes: Vec<NodeId>,
     /// The size of each node's pool in MiB; none for an old agent.
     pools: BTreeMap<NodeId, u64>,
@@ -59,28 +59,28 @@ struct Scene {
     least_ready: usize,
 }
 
-impl Scene {
+impl VolumeDeployFixture {
     fn new(hosts: usize) -> Self {
-        let mut world = World::new();
-        let host = |text: &&str| world.node(text, &[NodeRole::Agent], mib(1024));
+        let mut sim = SimCluster::new();
+        let host = |text: &&str| sim.node(text, &[NodeRole::Agent], mib(1024));
         let nodes: Vec<NodeId> = ["a", "b", "c"][..hosts].iter().map(host).collect();
-        world.node("edge", &[NodeRole::Edge], mib(0));
+        sim.node("edge", &[NodeRole::Edge], mib(0));
         let pools = nodes.iter().map(|node| (*node, 1000)).collect();
-        Self { world, nodes, pools, pressed: BTreeSet::new(), running: BTreeMap::new(), least_ready: 0 }
+        Self { sim, nodes, pools, pressed: BTreeSet::new(), running: BTreeMap::new(), least_ready: 0 }
     }
 
     fn with(hosts: usize, manifest: Manifest) -> Self {
-        let mut scene = Self::new(hosts);
-        assert_eq!(scene.deploy(manifest), DeployState::Succeeded, "{}", scene.explained());
-        scene
+        let mut fixture = Self::new(hosts);
+        assert_eq!(fixture.deploy(manifest), DeployState::Succeeded, "{}", fixture.explained());
+        fixture
     }
 
     fn env(&self) -> EnvId {
-        self.world.env("shop", "prod")
+        self.sim.env("shop", "prod")
     }
 
     fn deploy(&mut self, manifest: Manifest) -> DeployState {
-        self.world.apply(manifest).expect("accepted");
+        self.sim.apply(manifest).expect("accepted");
         self.finish()
     }
 
@@ -88,58 +88,58 @@ impl Scene {
     fn finish(&mut self) -> DeployState {
         self.least_ready = usize::MAX;
         self.seconds(80);
-        self.world.state.deploys[&self.world.state.envs[&self.env()].latest.expect("one")].state
+        self.sim.state.deploys[&self.sim.state.envs[&self.env()].latest.expect("one")].state
     }
 
     fn seconds(&mut self, count: u32) {
         for _ in 0..count {
-            self.world.wait(DurationMs::from_secs(1));
+            self.sim.wait(DurationMs::from_secs(1));
             self.lease();
-            let up = self.nodes.iter().filter(|node| self.world.machines[node].up);
+            let up = self.nodes.iter().filter(|node| self.sim.machines[node].up);
             up.copied().collect::<Vec<_>>().into_iter().for_each(|node| self.agent(node));
-            self.world.plan();
+            self.sim.plan();
             self.least_ready = self.least_ready.min(self.ready().len());
         }
     }
 
     fn lease(&mut self) {
-        self.world.lease_all();
+        self.sim.lease_all();
         for (node, pool) in &self.pools {
-            let ready = self.world.state.volumes.on_node(*node).filter(|(_, it)| it.ready.is_some());
+            let ready = self.sim.state.volumes.on_node(*node).filter(|(_, it)| it.ready.is_some());
             let sizes: BTreeMap<_, _> = ready.map(|(id, it)| (id, it.report.size.bytes() >> 20)).collect();
             let room = mib(pool - sizes.values().sum::<u64>());
             let usage = sizes.keys().map(|id| (*id, Usage { used: mib(50), ..Usage::default() })).collect();
             let agent =
-                self.world.observed.nodes.get_mut(node).and_then(|it| it.agent.as_mut()).expect("an agent");
+                self.sim.observed.nodes.get_mut(node).and_then(|it| it.agent.as_mut()).expect("an agent");
             agent.volumes = Some(Arc::new(NodeVolumes { room, unsupported: None, usage }));
             agent.pressure = self.pressed.contains(node).then_some(Reason::DiskFull);
         }
     }
 
     fn plan(&self, node: NodeId) -> NodePlan {
-        node_plans::node_plan(&self.world.state, "test", node).expect("a node")
+        node_plans::node_plan(&self.sim.state, "test", node).expect("a node")
     }
 
     fn report(&mut self, volume: VolumeId, change: impl FnOnce(&mut VolumeReport)) {
-        let found = &self.world.state.volumes.all[&volume];
+        let found = &self.sim.state.volumes.all[&volume];
         let (node, mut report) = (found.node, Box::new(found.report.clone()));
         report.sequence += 1;
         change(&mut report);
-        self.world.ok(Command::Volume(VolumeCommand::Report { node, volume, report }));
+        self.sim.ok(Command::Volume(VolumeCommand::Report { node, volume, report }));
     }
 
     /// One step for each volume and instance. A process takes a step to stop, so that it can be overtaken.
     fn agent(&mut self, node: NodeId) {
         let plan = self.plan(node);
         for (id, wanted) in &plan.volumes {
-            if self.world.state.volumes.all[id].report.size < wanted.size {
+            if self.sim.state.volumes.all[id].report.size < wanted.size {
                 self.report(*id, |report| (report.condition, report.size) = (Condition::Ready, wanted.size));
             }
         }
         let (stopped, wanted): (Vec<_>, Vec<_>) =
             plan.instances.iter().partition(|(_, it)| it.desired == Desired::Stopped);
         for (id, wanted) in wanted {
-            let (found, image) = (&self.world.state.instances[id], &wanted.spec.image.reference);
+            let (found, image) = (&self.sim.state.instances[id], &wanted.spec.image.reference);
             let is_held =
                 |volume| self.running.values().flat_map(|(_, it)| &it.volumes).any(|it| it.volume == volume);
             let waits = wanted
@@ -157,11 +157,11 @@ impl Scene {
                 InstanceState::Booting => Change::Ready,
                 _ => continue,
             };
-            self.world.report(*id, change);
+            self.sim.report(*id, change);
         }
         for (id, _) in stopped {
             self.running.remove(id);
-            self.world.report(*id, Change::Collected);
+            self.sim.report(*id, Change::Collected);
         }
     }
 
@@ -172,7 +172,7 @@ impl Scene {
             here.map(|(_, it)| it.memory.bytes()).sum::<u64>() <= mib(1024).bytes(),
             "memory_is_never_oversubscribed"
         );
-        let at = self.world.now;
+        let at = self.sim.now;
         for mount in spec.volumes.iter().filter(|_| spec.release > Some(1)) {
             self.report(mount.volume, |report| {
                 let (number, pause) = (report.snapshots.len() as u32 + 1, DurationMs::from_ms(1));
@@ -190,8 +190,8 @@ impl Scene {
 
     /// The ready instances, by replica.
     fn ready(&self) -> Vec<(Option<u32>, InstanceId)> {
-        let ready = self.world.state.instances.iter().filter(|(_, it)| it.state == InstanceState::Ready);
-        let mut ready: Vec<_> = ready.map(|(id, _)| (self.world.state.replica_of(*id), *id)).collect();
+        let ready = self.sim.state.instances.iter().filter(|(_, it)| it.state == InstanceState::Ready);
+        let mut ready: Vec<_> = ready.map(|(id, _)| (self.sim.state.replica_of(*id), *id)).collect();
         ready.sort();
         ready
     }
@@ -202,19 +202,19 @@ impl Scene {
             (spec.release.unwrap_or(0), spec.volumes.iter().map(|it| it.volume).collect::<Vec<_>>())
         };
         let mut all: Vec<_> = self.running.values().map(each).collect();
-        all.sort_by_key(|(_, volumes)| volumes.first().map(|id| self.world.state.volumes.all[id].replica));
+        all.sort_by_key(|(_, volumes)| volumes.first().map(|id| self.sim.state.volumes.all[id].replica));
         all
     }
 
     /// The volume `data` of a replica, and its node.
     fn data(&self, replica: u32) -> (VolumeId, NodeId) {
         let (id, found) =
-            self.world.state.volumes.named(self.env(), &name("data"), replica).expect("it exists");
+            self.sim.state.volumes.named(self.env(), &name("data"), replica).expect("it exists");
         (id, found.node)
     }
 
     fn explained(&self) -> String {
-        let lines = plan::explain(&self.world.state, self.env(), &self.world.observed, self.world.now);
+        let lines = plan::explain(&self.sim.state, self.env(), &self.sim.observed, self.sim.now);
         lines.iter().map(|line| format!("{}: {}: {}\n", line.subject, line.actual, line.why)).collect()
     }
 
@@ -225,7 +225,7 @@ impl Scene {
 
     fn refusal(&mut self, manifest: &Manifest) -> String {
         self.lease();
-        let World { state, observed, org, .. } = &self.world;
+        let SimCluster { state, observed, org, .. } = &self.sim;
         plan::check_volumes(state, observed, (*org, &name("prod")), manifest)
             .err()
             .map(|it| it.to_string())
@@ -233,22 +233,18 @@ impl Scene {
     }
 
     fn power(&mut self, node: NodeId, up: bool) {
-        self.world.machines.get_mut(&node).expect("known").up = up;
+        self.sim.machines.get_mut(&node).expect("known").up = up;
     }
 
     fn scale(&mut self, replicas: u32) {
-        self.world.ok(Command::Deploy(DeployCommand::Scale {
-            env: self.env(),
-            process: name("db"),
-            replicas,
-        }));
+        self.sim.ok(Command::Deploy(DeployCommand::Scale { env: self.env(), process: name("db"), replicas }));
         self.seconds(20);
     }
 
     /// Gives `data` a proven backup.
     fn back_up(&mut self) {
-        let (org, at) = (self.world.org, self.world.now);
-        self.world.ok(Command::Volume(VolumeCommand::SetStore {
+        let (org, at) = (self.sim.org, self.sim.now);
+        self.sim.ok(Command::Volume(VolumeCommand::SetStore {
             org,
             url: "/store".into(),
             sealed: vec![1].into(),
@@ -261,12 +257,12 @@ impl Scene {
     }
 
     fn restore(&mut self, to: NodeId) {
-        let (env, from, rooms) = (self.env(), Source::LastProven, Rooms::of(&self.world.observed));
+        let (env, from, rooms) = (self.env(), Source::LastProven, Rooms::of(&self.sim.observed));
         let restore =
             Restore { env, name: name("data"), replica: 0, of: None, from, to: Some(to), size: None };
-        let shown = restore.plan(&self.world.state, &rooms).expect("possible").content;
-        let confirmed = self.world.confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]);
-        self.world.ok(Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed }));
+        let shown = restore.plan(&self.sim.state, &rooms).expect("possible").content;
+        let confirmed = self.sim.confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]);
+        self.sim.ok(Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed }));
     }
 
     fn other_than(&self, node: NodeId) -> NodeId {
@@ -275,13 +271,13 @@ impl Scene {
 
     #[track_caller]
     fn refuses(&self, command: InstanceCommand, words: &str) {
-        let text = decision(&self.world, &Command::Instance(command)).expect_err("refused").to_string();
+        let text = decision(&self.sim, &Command::Instance(command)).expect_err("refused").to_string();
         assert!(text.contains(words), "{text}");
     }
 }
 
 #[test]
-fn a_database_that_fills_its_node_is_handed_over_whatever_the_manifest_says() {
+fn database_filling_its_node_is_replaced_with_any_manifest() {
     for (strategy, unique) in
         [(Strategy::Rolling, false), (Strategy::Recreate, false), (Strategy::Rolling, true)]
     {
@@ -291,32 +287,32 @@ fn a_database_that_fills_its_node_is_handed_over_whatever_the_manifest_says() {
             app.processes.values_mut().for_each(|process| process.unique = unique);
             app
         };
-        let mut scene = Scene::with(1, release("1"));
-        let ((data, node), old) = (scene.data(0), scene.ready()[0].1);
-        scene.world.apply(release("2")).expect("accepted");
-        scene.seconds(2);
-        let new = *scene.world.state.instances.keys().find(|id| **id != old).expect("placed");
-        assert_eq!(scene.world.state.nodes[&node].used, mib(800));
-        assert_eq!(scene.plan(node).volumes[&data].writer, Some(old));
-        scene.explains("can take over: it is not prepared");
-        scene.refuses(InstanceCommand::HandOver { instance: new }, "it is not prepared");
-        scene.refuses(InstanceCommand::Drain { instance: old }, "it has the volumes of its replica");
+        let mut fixture = VolumeDeployFixture::with(1, release("1"));
+        let ((data, node), old) = (fixture.data(0), fixture.ready()[0].1);
+        fixture.sim.apply(release("2")).expect("accepted");
+        fixture.seconds(2);
+        let new = *fixture.sim.state.instances.keys().find(|id| **id != old).expect("placed");
+        assert_eq!(fixture.sim.state.nodes[&node].used, mib(800));
+        assert_eq!(fixture.plan(node).volumes[&data].writer, Some(old));
+        fixture.explains("can take over: it is not prepared");
+        fixture.refuses(InstanceCommand::HandOver { instance: new }, "it is not prepared");
+        fixture.refuses(InstanceCommand::Drain { instance: old }, "it has the volumes of its replica");
         // No edge has let go of the old one, and one plan says it all.
-        scene.seconds(1);
-        let plan = scene.plan(node);
+        fixture.seconds(1);
+        let plan = fixture.plan(node);
         assert_eq!((plan.instances[&old].desired, plan.volumes[&data].writer), (Desired::Stopped, Some(new)));
-        assert_eq!(scene.finish(), DeployState::Succeeded);
-        assert_eq!((scene.writers(), scene.explained()), (vec![(2, vec![data])], String::new()));
-        assert_eq!(scene.world.state.nodes[&node].used, mib(800));
-        assert!(scene.world.state.predecessors.is_empty());
+        assert_eq!(fixture.finish(), DeployState::Succeeded);
+        assert_eq!((fixture.writers(), fixture.explained()), (vec![(2, vec![data])], String::new()));
+        assert_eq!(fixture.sim.state.nodes[&node].used, mib(800));
+        assert!(fixture.sim.state.predecessors.is_empty());
     }
 }
 
 #[test]
-fn replicas_are_replaced_one_at_a_time_by_every_kind_of_deploy() {
-    let mut scene = Scene::with(3, db("1", 3));
-    let (env, volumes) = (scene.env(), [0, 1, 2].map(|replica| scene.data(replica).0));
-    let ports = Ports::known(&scene.world.state, &scene.world.observed);
+fn every_deploy_kind_replaces_replicas_one_at_a_time() {
+    let mut fixture = VolumeDeployFixture::with(3, db("1", 3));
+    let (env, volumes) = (fixture.env(), [0, 1, 2].map(|replica| fixture.data(replica).0));
+    let ports = Ports::known(&fixture.sim.state, &fixture.sim.observed);
     let key = Some(Wrapped { by: KeyName([1; 8]), key: vec![1].into() });
     let set = [("TOKEN".parse().expect("a key"), vec![1].into())].into_iter().collect();
     let secrets = SecretsCommand::Change { env, base: 0, key, set, unset: Default::default() };
@@ -326,46 +322,46 @@ fn replicas_are_replaced_one_at_a_time_by_every_kind_of_deploy() {
         (Some(Command::Secrets(secrets)), 2),
         (Some(Command::Deploy(DeployCommand::Rollback { env, release: None, ports })), 1),
     ] {
-        let before = scene.ready();
+        let before = fixture.ready();
         match command {
-            Some(command) => scene.world.ok(command),
-            None => scene.world.apply(db("2", 3)).expect("accepted"),
+            Some(command) => fixture.sim.ok(command),
+            None => fixture.sim.apply(db("2", 3)).expect("accepted"),
         };
-        assert_eq!((scene.finish(), scene.least_ready), (DeployState::Succeeded, 2));
-        assert_eq!(scene.writers(), volumes.map(|volume| (release, vec![volume])));
-        assert!(scene.ready().iter().all(|it| !before.contains(it)));
+        assert_eq!((fixture.finish(), fixture.least_ready), (DeployState::Succeeded, 2));
+        assert_eq!(fixture.writers(), volumes.map(|volume| (release, vec![volume])));
+        assert!(fixture.ready().iter().all(|it| !before.contains(it)));
     }
 }
 
 #[test]
-fn scaling_down_detaches_the_highest_and_scaling_up_finds_its_volume() {
-    let mut scene = Scene::with(3, db("1", 3));
-    let (before, first) = (scene.writers(), scene.ready()[0]);
-    scene.scale(1);
-    assert_eq!(scene.ready(), [first]);
-    scene.scale(3);
-    assert_eq!((scene.writers(), scene.world.state.volumes.all.len()), (before, 3));
+fn scale_down_detaches_highest_and_scale_up_reattaches() {
+    let mut fixture = VolumeDeployFixture::with(3, db("1", 3));
+    let (before, first) = (fixture.writers(), fixture.ready()[0]);
+    fixture.scale(1);
+    assert_eq!(fixture.ready(), [first]);
+    fixture.scale(3);
+    assert_eq!((fixture.writers(), fixture.sim.state.volumes.all.len()), (before, 3));
 }
 
 #[test]
 fn an_image_that_cannot_be_pulled_stops_nothing() {
-    let mut scene = Scene::with(1, db("1", 1));
-    let before = scene.ready();
-    assert_eq!((scene.deploy(db("missing", 1)), scene.least_ready), (DeployState::Failed, 1));
-    assert_eq!((scene.ready(), scene.world.state.instances.len()), (before, 1));
-    assert!(!scene.explained().contains("--snapshot"), "{}", scene.explained());
+    let mut fixture = VolumeDeployFixture::with(1, db("1", 1));
+    let before = fixture.ready();
+    assert_eq!((fixture.deploy(db("missing", 1)), fixture.least_ready), (DeployState::Failed, 1));
+    assert_eq!((fixture.ready(), fixture.sim.state.instances.len()), (before, 1));
+    assert!(!fixture.explained().contains("--snapshot"), "{}", fixture.explained());
 }
 
 #[test]
-fn after_a_failure_the_previous_release_starts_again_and_the_snapshot_is_offered() {
-    let mut scene = Scene::with(2, db("1", 2));
-    let before = scene.writers();
-    assert_eq!((scene.deploy(db("broken", 2)), scene.least_ready), (DeployState::Failed, 1));
-    assert_eq!(scene.writers(), before);
-    let touched = scene.world.state.volumes.all.values().filter(|it| !it.report.snapshots.is_empty());
+fn failure_restarts_previous_release_and_offers_snapshot() {
+    let mut fixture = VolumeDeployFixture::with(2, db("1", 2));
+    let before = fixture.writers();
+    assert_eq!((fixture.deploy(db("broken", 2)), fixture.least_ready), (DeployState::Failed, 1));
+    assert_eq!(fixture.writers(), before);
+    let touched = fixture.sim.state.volumes.all.values().filter(|it| !it.report.snapshots.is_empty());
     let touched: Vec<String> = touched.map(|it| it.short_name()).collect();
     assert_eq!(touched.len(), 1, "the other replica never got the release");
-    scene.explains(&format!(
+    fixture.explains(&format!(
         "to undo what release 2 wrote: holdfast volumes restore {} --snapshot 1\n",
         touched[0]
     ));
@@ -373,64 +369,67 @@ fn after_a_failure_the_previous_release_starts_again_and_the_snapshot_is_offered
 
 #[test]
 fn a_process_gains_and_loses_a_volume() {
-    let mut scene = Scene::with(1, bare("1", 1));
-    assert_eq!((scene.deploy(db("missing", 1)), scene.least_ready), (DeployState::Failed, 1));
-    assert_eq!(scene.deploy(db("1", 1)), DeployState::Succeeded);
-    let data = scene.data(0).0;
-    assert_eq!(scene.writers(), [(3, vec![data])]);
+    let mut fixture = VolumeDeployFixture::with(1, bare("1", 1));
+    assert_eq!((fixture.deploy(db("missing", 1)), fixture.least_ready), (DeployState::Failed, 1));
+    assert_eq!(fixture.deploy(db("1", 1)), DeployState::Succeeded);
+    let data = fixture.data(0).0;
+    assert_eq!(fixture.writers(), [(3, vec![data])]);
     // Without a volume nothing keeps the new one from starting, so the usual rules hold.
     let mut without = bare("1", 1);
-    assert!(scene.world.apply(without.clone()).expect_err("no memory").to_string().contains("recreate"));
+    assert!(fixture.sim.apply(without.clone()).expect_err("no memory").to_string().contains("recreate"));
     without.deploy.strategy = Strategy::Recreate;
-    assert_eq!((scene.deploy(without), scene.writers()), (DeployState::Succeeded, vec![(4, vec![])]));
-    assert_eq!((scene.deploy(db("1", 1)), scene.writers()), (DeployState::Succeeded, vec![(3, vec![data])]));
+    assert_eq!((fixture.deploy(without), fixture.writers()), (DeployState::Succeeded, vec![(4, vec![])]));
+    assert_eq!(
+        (fixture.deploy(db("1", 1)), fixture.writers()),
+        (DeployState::Succeeded, vec![(3, vec![data])])
+    );
 }
 
 #[test]
-fn volumes_are_created_only_where_they_can_be() {
-    let mut scene = Scene::new(3);
-    let [old, pressed, small] = scene.nodes[..] else { panic!("three hosts") };
-    scene.pools.remove(&old);
-    scene.pressed.insert(pressed);
-    scene.pools.insert(small, 150);
+fn volumes_are_created_only_on_eligible_nodes() {
+    let mut fixture = VolumeDeployFixture::new(3);
+    let [old, pressed, small] = fixture.nodes[..] else { panic!("three hosts") };
+    fixture.pools.remove(&old);
+    fixture.pressed.insert(pressed);
+    fixture.pools.insert(small, 150);
     let app = Manifest { volumes: vec![volume("data", 100), volume("wal", 100)], ..db("1", 1) };
-    let refusal = scene.refusal(&app);
+    let refusal = fixture.refusal(&app);
     for words in
         ["too old for volumes", "its disk is nearly full", "c has room for 150Mi of volumes, and 200Mi"]
     {
         assert!(refusal.contains(words), "{refusal}");
     }
-    scene.world.apply(app).expect("the log does not know");
-    scene.seconds(5);
-    scene.explains("c has room for 150Mi");
-    assert!(scene.world.state.volumes.all.is_empty());
+    fixture.sim.apply(app).expect("the log does not know");
+    fixture.seconds(5);
+    fixture.explains("c has room for 150Mi");
+    assert!(fixture.sim.state.volumes.all.is_empty());
     assert!(
-        plan::next_wake(&scene.world.state, scene.env(), &scene.world.observed, scene.world.now)
-            <= Some(scene.world.now.plus(holdfast_domain::PLACEMENT_RETRY))
+        plan::next_wake(&fixture.sim.state, fixture.env(), &fixture.sim.observed, fixture.sim.now)
+            <= Some(fixture.sim.now.plus(holdfast_domain::PLACEMENT_RETRY))
     );
-    scene.pools.insert(small, 200);
+    fixture.pools.insert(small, 200);
     assert_eq!(
-        (scene.finish(), scene.world.state.volumes.on_node(small).count()),
+        (fixture.finish(), fixture.sim.state.volumes.on_node(small).count()),
         (DeployState::Succeeded, 2)
     );
 }
 
 #[test]
-fn room_that_one_pass_has_promised_is_not_given_again() {
-    let mut scene = Scene::new(1);
-    scene.pools.insert(scene.nodes[0], 250);
+fn space_reserved_in_one_pass_is_not_reallocated() {
+    let mut fixture = VolumeDeployFixture::new(1);
+    fixture.pools.insert(fixture.nodes[0], 250);
     let mut app = db("1", 3);
     app.processes.values_mut().for_each(|process| process.memory = mib(64));
-    assert!(scene.refusal(&app).contains("has room for 250Mi"));
-    assert_eq!((scene.deploy(app), scene.world.state.volumes.all.len()), (DeployState::Failed, 2));
+    assert!(fixture.refusal(&app).contains("has room for 250Mi"));
+    assert_eq!((fixture.deploy(app), fixture.sim.state.volumes.all.len()), (DeployState::Failed, 2));
 }
 
 #[test]
 fn volumes_that_exist_decide_the_node() {
-    let mut scene = Scene::with(3, manifest("shop", "1", &[("web", 1, 64)], None));
-    let [_, b, c] = scene.nodes[..] else { panic!("three hosts") };
+    let mut fixture = VolumeDeployFixture::with(3, manifest("shop", "1", &[("web", 1, 64)], None));
+    let [_, b, c] = fixture.nodes[..] else { panic!("three hosts") };
     for (text, node) in [("data", c), ("wal", b)] {
-        let (env, rooms) = (scene.env(), Rooms::of(&scene.world.observed));
+        let (env, rooms) = (fixture.env(), Rooms::of(&fixture.sim.observed));
         let create = VolumeCommand::Create {
             env,
             name: name(text),
@@ -439,17 +438,17 @@ fn volumes_that_exist_decide_the_node() {
             node: Some(node),
             rooms,
         };
-        scene.world.ok(Command::Volume(create));
+        fixture.sim.ok(Command::Volume(create));
     }
     let both = Manifest { volumes: vec![volume("data", 100), volume("wal", 100)], ..db("2", 1) };
     let words = "volume wal is on b, and db also mounts data, which is on c; bring them to one node";
-    assert!(scene.refusal(&both).contains(words));
-    assert_eq!(scene.deploy(both), DeployState::Failed);
-    scene.explains(words);
-    scene.world.apply(db("2", 1)).expect("accepted");
-    let (env, process) = (scene.env(), name("db"));
-    let deploy = scene.world.state.envs[&env].rolling.expect("one");
-    scene.refuses(
+    assert!(fixture.refusal(&both).contains(words));
+    assert_eq!(fixture.deploy(both), DeployState::Failed);
+    fixture.explains(words);
+    fixture.sim.apply(db("2", 1)).expect("accepted");
+    let (env, process) = (fixture.env(), name("db"));
+    let deploy = fixture.sim.state.envs[&env].rolling.expect("one");
+    fixture.refuses(
         InstanceCommand::Allocate { env, process: process.clone(), deploy, node: c },
         "declared with volumes",
     );
@@ -460,122 +459,130 @@ fn volumes_that_exist_decide_the_node() {
         deploy,
         node,
     };
-    scene.refuses(on(b, 0), "not the node of its volumes");
-    scene.refuses(on(c, 1), "not wanted");
-    scene.seconds(1);
-    scene.refuses(on(c, 0), "be placed again");
-    assert_eq!(scene.finish(), DeployState::Succeeded);
-    assert_eq!(scene.running.values().map(|(node, _)| *node).collect::<Vec<_>>(), [c]);
+    fixture.refuses(on(b, 0), "not the node of its volumes");
+    fixture.refuses(on(c, 1), "not wanted");
+    fixture.seconds(1);
+    fixture.refuses(on(c, 0), "be placed again");
+    assert_eq!(fixture.finish(), DeployState::Succeeded);
+    assert_eq!(fixture.running.values().map(|(node, _)| *node).collect::<Vec<_>>(), [c]);
 }
 
 #[test]
-fn a_larger_size_grows_the_volume_and_what_cannot_work_is_refused() {
-    let mut scene = Scene::with(1, db("1", 1));
+fn larger_size_grows_volume_and_invalid_change_is_refused() {
+    let mut fixture = VolumeDeployFixture::with(1, db("1", 1));
     let sized = |size| Manifest { volumes: vec![volume("data", size)], ..db("1", 1) };
-    assert!(scene.refusal(&sized(40)).contains("of which 50Mi are used"));
-    assert!(scene.refusal(&sized(1001)).contains("has room for 900Mi of volumes, and 901Mi more"));
-    assert_eq!([scene.refusal(&sized(60)), scene.refusal(&sized(1000))], ["", ""]);
-    let before = scene.ready();
+    assert!(fixture.refusal(&sized(40)).contains("of which 50Mi are used"));
+    assert!(fixture.refusal(&sized(1001)).contains("has room for 900Mi of volumes, and 901Mi more"));
+    assert_eq!([fixture.refusal(&sized(60)), fixture.refusal(&sized(1000))], ["", ""]);
+    let before = fixture.ready();
     for (declared, size) in [(300, 300), (60, 300), (1001, 300)] {
-        assert_eq!((scene.deploy(sized(declared)), scene.ready()), (DeployState::Succeeded, before.clone()));
-        assert_eq!(scene.world.state.volumes.all[&scene.data(0).0].size, mib(size));
+        assert_eq!(
+            (fixture.deploy(sized(declared)), fixture.ready()),
+            (DeployState::Succeeded, before.clone())
+        );
+        assert_eq!(fixture.sim.state.volumes.all[&fixture.data(0).0].size, mib(size));
     }
-    scene.explains("volume data: 300Mi: node a has room for 700Mi");
+    fixture.explains("volume data: 300Mi: node a has room for 700Mi");
     let mut app = db("1", 1);
     let every = DurationMs::from_secs(60);
     app.volumes[0].backup =
         Some(BackupPolicy { every, keep: 1, verify_every: None, verify: vec![], rate: None });
-    let refusal = scene.world.apply(app.clone()).expect_err("no store").to_string();
+    let refusal = fixture.sim.apply(app.clone()).expect_err("no store").to_string();
     assert!(refusal.starts_with("volumes[0].backup: ") && refusal.contains("holdfast volumes store set"));
-    scene.back_up();
-    scene.world.apply(app).expect("accepted");
+    fixture.back_up();
+    fixture.sim.apply(app).expect("accepted");
 }
 
 #[test]
-fn a_lost_node_is_waited_for_until_its_volume_is_restored_elsewhere() {
-    let mut scene = Scene::with(3, db("1", 1));
-    scene.back_up();
-    let ((_, node), before) = (scene.data(0), scene.ready());
-    scene.power(node, false);
-    scene.seconds(60);
+fn waits_for_lost_node_until_volume_is_restored_elsewhere() {
+    let mut fixture = VolumeDeployFixture::with(3, db("1", 1));
+    fixture.back_up();
+    let ((_, node), before) = (fixture.data(0), fixture.ready());
+    fixture.power(node, false);
+    fixture.seconds(60);
     let (shown, confirmed) = (
-        Content::of_removal(&scene.world.state, node),
-        scene.world.confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]),
+        Content::of_removal(&fixture.sim.state, node),
+        fixture.sim.confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]),
     );
-    scene.world.ok(Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed }));
-    scene.seconds(60);
-    assert_eq!(scene.world.state.instances.len(), 1);
-    scene.explains("volume data: on a lost node: db is not started elsewhere");
-    scene.explains("holdfast volumes restore data --backup abababab --to NODE");
-    scene.refuses(InstanceCommand::Lose { instance: before[0].1 }, "bound to its volumes");
-    scene.power(node, true);
-    scene.seconds(5);
-    assert_eq!((scene.ready(), scene.explained()), (before, String::new()));
+    fixture.sim.ok(Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed }));
+    fixture.seconds(60);
+    assert_eq!(fixture.sim.state.instances.len(), 1);
+    fixture.explains("volume data: on a lost node: db is not started elsewhere");
+    fixture.explains("holdfast volumes restore data --backup abababab --to NODE");
+    fixture.refuses(InstanceCommand::Lose { instance: before[0].1 }, "bound to its volumes");
+    fixture.power(node, true);
+    fixture.seconds(5);
+    assert_eq!((fixture.ready(), fixture.explained()), (before, String::new()));
 
-    scene.power(node, false);
-    scene.running.clear();
-    scene.seconds(60);
-    let to = scene.other_than(node);
-    scene.restore(to);
-    scene.seconds(10);
-    assert_eq!((scene.writers(), scene.data(0).1), (vec![(1, vec![scene.data(0).0])], to));
-    scene.power(node, true);
-    scene.seconds(5);
-    assert_eq!((scene.world.state.instances.len(), scene.explained()), (1, String::new()));
+    fixture.power(node, false);
+    fixture.running.clear();
+    fixture.seconds(60);
+    let to = fixture.other_than(node);
+    fixture.restore(to);
+    fixture.seconds(10);
+    assert_eq!((fixture.writers(), fixture.data(0).1), (vec![(1, vec![fixture.data(0).0])], to));
+    fixture.power(node, true);
+    fixture.seconds(5);
+    assert_eq!((fixture.sim.state.instances.len(), fixture.explained()), (1, String::new()));
 }
 
 #[test]
 fn a_restored_volume_gets_no_writer_while_the_old_one_may_run() {
-    let mut scene = Scene::with(3, db("1", 1));
-    scene.back_up();
-    let (before, node) = (scene.writers(), scene.data(0).1);
-    scene.restore(scene.other_than(node));
-    scene.power(node, false);
-    scene.seconds(6);
-    scene.explains("has stopped");
-    scene.seconds(60);
-    assert_eq!(scene.writers(), before);
-    scene.explains("holdfast nodes confirm-lost");
-    scene.power(node, true);
-    scene.seconds(10);
-    assert_eq!(scene.writers(), [(1, vec![scene.data(0).0])]);
-    assert_ne!(scene.writers(), before);
+    let mut fixture = VolumeDeployFixture::with(3, db("1", 1));
+    fixture.back_up();
+    let (before, node) = (fixture.writers(), fixture.data(0).1);
+    fixture.restore(fixture.other_than(node));
+    fixture.power(node, false);
+    fixture.seconds(6);
+    fixture.explains("has stopped");
+    fixture.seconds(60);
+    assert_eq!(fixture.writers(), before);
+    fixture.explains("holdfast nodes confirm-lost");
+    fixture.power(node, true);
+    fixture.seconds(10);
+    assert_eq!(fixture.writers(), [(1, vec![fixture.data(0).0])]);
+    assert_ne!(fixture.writers(), before);
 }
 
 #[test]
 fn a_drain_leaves_instances_with_volumes_and_says_why() {
-    let mut scene = Scene::with(2, db("1", 1));
-    let ((data, node), before) = (scene.data(0), scene.ready());
-    scene.world.ok(Command::Node(NodeCommand::Drain { node }));
-    scene.seconds(30);
-    assert_eq!(scene.ready(), before);
+    let mut fixture = VolumeDeployFixture::with(2, db("1", 1));
+    let ((data, node), before) = (fixture.data(0), fixture.ready());
+    fixture.sim.ok(Command::Node(NodeCommand::Drain { node }));
+    fixture.seconds(30);
+    assert_eq!(fixture.ready(), before);
     let drain =
-        plan::drain(&scene.world.state, node, &scene.world.observed, scene.world.now).expect("draining");
+        plan::drain(&fixture.sim.state, node, &fixture.sim.observed, fixture.sim.now).expect("draining");
     assert!(
         drain.stuck[0].starts_with("shop/prod db: it stays, because volume data is on this node"),
         "{drain:?}"
     );
-    assert_eq!((scene.deploy(db("2", 1)), scene.writers()), (DeployState::Succeeded, vec![(2, vec![data])]));
-    scene.world.disable(node).expect("accepted");
-    scene.seconds(30);
-    assert!(scene.running.is_empty());
-    scene.explains("it runs only on the node of volume data");
+    assert_eq!(
+        (fixture.deploy(db("2", 1)), fixture.writers()),
+        (DeployState::Succeeded, vec![(2, vec![data])])
+    );
+    fixture.sim.disable(node).expect("accepted");
+    fixture.seconds(30);
+    assert!(fixture.running.is_empty());
+    fixture.explains("it runs only on the node of volume data");
 }
 
 #[test]
-fn a_damaged_volume_gets_no_instance_and_its_backup_is_offered() {
-    let mut scene = Scene::with(1, db("1", 1));
-    scene.back_up();
-    let (data, node) = scene.data(0);
-    scene.report(data, |report| report.condition = Condition::Damaged("bad superblock".to_owned()));
-    scene
-        .world
-        .report(scene.ready()[0].1, Change::Failed { reason: Reason::VolumeDamaged, detail: String::new() });
-    scene.seconds(30);
-    assert!(scene.world.state.instances.is_empty());
-    scene.explains("volume data: damaged: bad superblock; it is kept as it is; its last proven backup is of");
-    scene.explains("holdfast volumes restore data --backup abababab\n");
-    scene.restore(node);
-    scene.seconds(10);
-    assert_eq!((scene.writers(), scene.explained()), (vec![(1, vec![scene.data(0).0])], String::new()));
+fn damaged_volume_gets_no_instance_and_offers_backup() {
+    let mut fixture = VolumeDeployFixture::with(1, db("1", 1));
+    fixture.back_up();
+    let (data, node) = fixture.data(0);
+    fixture.report(data, |report| report.condition = Condition::Damaged("bad superblock".to_owned()));
+    fixture.sim.report(
+        fixture.ready()[0].1,
+        Change::Failed { reason: Reason::VolumeDamaged, detail: String::new() },
+    );
+    fixture.seconds(30);
+    assert!(fixture.sim.state.instances.is_empty());
+    fixture
+        .explains("volume data: damaged: bad superblock; it is kept as it is; its last proven backup is of");
+    fixture.explains("holdfast volumes restore data --backup abababab\n");
+    fixture.restore(node);
+    fixture.seconds(10);
+    assert_eq!((fixture.writers(), fixture.explained()), (vec![(1, vec![fixture.data(0).0])], String::new()));
 }

@@ -1,10 +1,10 @@
 //! Volumes: their life, the reports of agents, restores, and alerts.
 
+pub mod event_encoding;
 mod reports;
 mod restores;
-pub mod stored;
 
-use crate::world::{World, manifest, name};
+use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     Alert, Command, Content, DeployCommand, Event, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection,
     node_plans, plan,
@@ -80,8 +80,8 @@ fn database() -> Manifest {
 }
 
 /// Three nodes with a pool of 1 GiB each, and the database on the first, `home`.
-struct Scene {
-    world: World,
+struct VolumeFixture {
+    sim: SimCluster,
     env: EnvId,
     data: VolumeId,
     home: NodeId,
@@ -92,35 +92,28 @@ struct Scene {
     used: u64,
 }
 
-impl Scene {
+impl VolumeFixture {
     fn new() -> Self {
-        let mut world = World::new();
+        let mut sim = SimCluster::new();
         let [home, other, _] =
-            ["home", "other", "third"].map(|it| world.node(it, &[NodeRole::Agent], mib(512)));
-        world.apply(bare()).expect("accepted");
-        let (org, env) = (world.org, world.env("shop", "prod"));
-        let mut scene = Self {
-            world,
-            env,
-            data: VolumeId::from_u128(0),
-            home,
-            other,
-            reports: BTreeMap::new(),
-            used: 10,
-        };
-        scene.seconds(10);
+            ["home", "other", "third"].map(|it| sim.node(it, &[NodeRole::Agent], mib(512)));
+        sim.apply(bare()).expect("accepted");
+        let (org, env) = (sim.org, sim.env("shop", "prod"));
+        let mut fixture =
+            Self { sim, env, data: VolumeId::from_u128(0), home, other, reports: BTreeMap::new(), used: 10 };
+        fixture.seconds(10);
         let sealed = vec![1].into();
-        scene.send(VolumeCommand::SetStore { org, url: "/store".into(), sealed }).expect("set");
-        scene.data = scene.create("data", 64, Some(home)).expect("created");
-        scene.ready(scene.data);
-        scene.deploy(database());
-        scene
+        fixture.send(VolumeCommand::SetStore { org, url: "/store".into(), sealed }).expect("set");
+        fixture.data = fixture.create("data", 64, Some(home)).expect("created");
+        fixture.ready(fixture.data);
+        fixture.deploy(database());
+        fixture
     }
 
     fn lease(&mut self) {
-        self.world.lease_all();
-        for (node, seen) in &mut self.world.observed.nodes {
-            let ready = self.world.state.volumes.on_node(*node).filter(|(_, it)| it.ready.is_some());
+        self.sim.lease_all();
+        for (node, seen) in &mut self.sim.observed.nodes {
+            let ready = self.sim.state.volumes.on_node(*node).filter(|(_, it)| it.ready.is_some());
             let ready: BTreeMap<_, _> = ready.map(|(id, it)| (id, it.report.size.bytes() >> 20)).collect();
             let usage =
                 |size: u64| Usage { used: mib(self.used), free: mib(size - self.used), ..Usage::default() };
@@ -135,29 +128,29 @@ impl Scene {
 
     fn seconds(&mut self, count: u32) {
         for _ in 0..count {
-            self.world.wait(DurationMs::from_secs(1));
+            self.sim.wait(DurationMs::from_secs(1));
             self.lease();
-            self.world.agents(&mut |_, _| Change::Ready);
-            let alerts = plan::alerts(&self.world.state, &self.world.observed, self.world.now);
-            alerts.into_iter().for_each(|step| drop(self.world.step(step)));
-            self.world.plan();
+            self.sim.agents(&mut |_, _| Change::Ready);
+            let alerts = plan::alerts(&self.sim.state, &self.sim.observed, self.sim.now);
+            alerts.into_iter().for_each(|step| drop(self.sim.step(step)));
+            self.sim.plan();
         }
     }
 
     fn deploy(&mut self, manifest: Manifest) {
-        self.world.apply(manifest).expect("accepted");
+        self.sim.apply(manifest).expect("accepted");
         self.seconds(20);
-        assert!(!self.world.state.envs[&self.env].is_unsettled(), "the deploy succeeds");
+        assert!(!self.sim.state.envs[&self.env].is_unsettled(), "the deploy succeeds");
     }
 
     fn plan(&self, node: NodeId) -> NodePlan {
-        node_plans::node_plan(&self.world.state, "test", node).expect("a node")
+        node_plans::node_plan(&self.sim.state, "test", node).expect("a node")
     }
 
     /// Sends a command. The generation of a node's plan rises exactly when what it is to do changes.
     fn send(&mut self, command: VolumeCommand) -> Outcome {
-        let before: Vec<NodePlan> = self.world.state.nodes.keys().map(|node| self.plan(*node)).collect();
-        let outcome = self.world.submit(Command::Volume(command));
+        let before: Vec<NodePlan> = self.sim.state.nodes.keys().map(|node| self.plan(*node)).collect();
+        let outcome = self.sim.submit(Command::Volume(command));
         for old in before {
             let new = self.plan(old.node);
             let differs =
@@ -168,11 +161,11 @@ impl Scene {
     }
 
     fn rooms(&self) -> Rooms {
-        Rooms::of(&self.world.observed)
+        Rooms::of(&self.sim.observed)
     }
 
     fn volume(&self, id: VolumeId) -> &Volume {
-        &self.world.state.volumes.all[&id]
+        &self.sim.state.volumes.all[&id]
     }
 
     fn create(&mut self, called: &str, size: u64, node: Option<NodeId>) -> Result<VolumeId, Rejection> {
@@ -201,7 +194,7 @@ impl Scene {
     /// The database gets one more proven backup, a second later.
     fn prove(&mut self, nth: u8) -> Backup {
         self.seconds(1);
-        let made = proven(nth, self.world.now);
+        let made = proven(nth, self.sim.now);
         self.report(self.data, |report| report.backups.push(made.clone()));
         made
     }
@@ -215,14 +208,14 @@ impl Scene {
     }
 
     fn delete(&mut self, volume: VolumeId, force: bool) -> Outcome {
-        let (shown, confirmed) = (Content::of_volume(&self.world.state, volume), self.world.confirmed(&[]));
+        let (shown, confirmed) = (Content::of_volume(&self.sim.state, volume), self.sim.confirmed(&[]));
         self.send(VolumeCommand::Delete { volume, force, shown, confirmed })
     }
 
     fn power(&mut self, node: NodeId, up: bool) {
-        self.world.machines.get_mut(&node).expect("known").up = up;
+        self.sim.machines.get_mut(&node).expect("known").up = up;
         self.seconds(if up { 10 } else { 60 });
-        assert_eq!(self.world.state.nodes[&node].health == NodeHealth::Reachable, up);
+        assert_eq!(self.sim.state.nodes[&node].health == NodeHealth::Reachable, up);
     }
 
     fn alerts(&mut self) -> Vec<Alert> {
@@ -233,178 +226,178 @@ impl Scene {
 
 #[test]
 fn the_plan_has_the_volume_its_policy_and_its_writer() {
-    let scene = Scene::new();
-    let plan = scene.plan(scene.home);
+    let fixture = VolumeFixture::new();
+    let plan = fixture.plan(fixture.home);
     let (volume, (id, instance)) =
-        (&plan.volumes[&scene.data], plan.instances.first_key_value().expect("one"));
+        (&plan.volumes[&fixture.data], plan.instances.first_key_value().expect("one"));
     assert_eq!((&*volume.label, volume.writer, &volume.origin), ("acme/shop/prod/data", Some(*id), &None));
     assert_eq!(volume.backup, database().volumes[0].backup);
-    assert_eq!((instance.spec.volumes[0].volume, &*instance.spec.volumes[0].path), (scene.data, "/data"));
+    assert_eq!((instance.spec.volumes[0].volume, &*instance.spec.volumes[0].path), (fixture.data, "/data"));
 }
 
 #[test]
-fn a_new_path_restarts_the_process_and_a_new_size_or_policy_does_not() {
-    let mut scene = Scene::new();
-    let (writer, mut next) = (scene.world.state.writer(scene.data), database());
+fn path_change_restarts_process_but_size_or_policy_do_not() {
+    let mut fixture = VolumeFixture::new();
+    let (writer, mut next) = (fixture.sim.state.writer(fixture.data), database());
     (next.volumes[0].size, next.volumes[0].backup) = (mib(128), None);
-    scene.deploy(next.clone());
-    let planned = scene.plan(scene.home).volumes[&scene.data].clone();
+    fixture.deploy(next.clone());
+    let planned = fixture.plan(fixture.home).volumes[&fixture.data].clone();
     assert_eq!((planned.writer, planned.size, planned.backup), (writer, mib(128), None));
     next.volumes[0].path = "/var/data".into();
-    scene.deploy(next);
-    assert!(scene.world.state.writer(scene.data).is_some_and(|new| Some(new) != writer));
+    fixture.deploy(next);
+    assert!(fixture.sim.state.writer(fixture.data).is_some_and(|new| Some(new) != writer));
 }
 
 #[test]
 fn a_deploy_that_fails_changes_no_retention() {
-    let mut scene = Scene::new();
+    let mut fixture = VolumeFixture::new();
     let mut next = database();
     next.image.reference.push('1');
     next.volumes[0].backup.as_mut().expect("a policy").keep = 1;
-    scene.world.apply(next).expect("accepted");
-    scene.seconds(1);
-    let deploy = scene.world.state.envs[&scene.env].rolling.expect("under way");
+    fixture.sim.apply(next).expect("accepted");
+    fixture.seconds(1);
+    let deploy = fixture.sim.state.envs[&fixture.env].rolling.expect("under way");
     let failure = holdfast_domain::DeployFailure::Deadline { waiting: "an instance".into() };
-    scene.world.ok(Command::Deploy(DeployCommand::Fail { deploy, failure }));
-    scene.seconds(10);
-    assert_eq!(scene.plan(scene.home).volumes[&scene.data].backup, database().volumes[0].backup);
+    fixture.sim.ok(Command::Deploy(DeployCommand::Fail { deploy, failure }));
+    fixture.seconds(10);
+    assert_eq!(fixture.plan(fixture.home).volumes[&fixture.data].backup, database().volumes[0].backup);
 }
 
 #[test]
-fn room_that_was_promised_is_not_given_twice() {
-    let mut scene = Scene::new();
-    let (home, other) = (scene.home, scene.other);
-    let big = scene.create("big", 900, None).expect("fits");
-    assert_eq!(scene.volume(big).node, home, "beside the other volume of its replica");
-    refused(scene.create("more", 100, Some(home)).map(|_| vec![]), "room for 60Mi of volumes, and 100Mi");
-    scene.grow(124).expect("all that is left");
-    refused(scene.grow(125), "room for 0B");
-    refused(scene.create("huge", 2000, None).map(|_| vec![]), "no node can take a volume of 2000Mi");
-    refused(scene.create("tiny", 1, None).map(|_| vec![]), "a volume has from 16Mi");
-    refused(scene.create("data", 64, Some(other)).map(|_| vec![]), "the name data is taken");
-    let seen = scene.world.observed.nodes.get_mut(&other).and_then(|it| it.agent.as_mut()).expect("seen");
+fn reserved_space_is_not_allocated_twice() {
+    let mut fixture = VolumeFixture::new();
+    let (home, other) = (fixture.home, fixture.other);
+    let big = fixture.create("big", 900, None).expect("fits");
+    assert_eq!(fixture.volume(big).node, home, "beside the other volume of its replica");
+    refused(fixture.create("more", 100, Some(home)).map(|_| vec![]), "room for 60Mi of volumes, and 100Mi");
+    fixture.grow(124).expect("all that is left");
+    refused(fixture.grow(125), "room for 0B");
+    refused(fixture.create("huge", 2000, None).map(|_| vec![]), "no node can take a volume of 2000Mi");
+    refused(fixture.create("tiny", 1, None).map(|_| vec![]), "a volume has from 16Mi");
+    refused(fixture.create("data", 64, Some(other)).map(|_| vec![]), "the name data is taken");
+    let seen = fixture.sim.observed.nodes.get_mut(&other).and_then(|it| it.agent.as_mut()).expect("seen");
     seen.pressure = Some(Reason::DiskFull);
-    refused(scene.create("more", 64, Some(other)).map(|_| vec![]), "its disk is nearly full");
-    scene.world.lease(other);
-    refused(scene.create("more", 64, Some(other)).map(|_| vec![]), "too old for volumes");
+    refused(fixture.create("more", 64, Some(other)).map(|_| vec![]), "its disk is nearly full");
+    fixture.sim.lease(other);
+    refused(fixture.create("more", 64, Some(other)).map(|_| vec![]), "too old for volumes");
 }
 
 #[test]
 fn a_volume_never_shrinks() {
-    let mut scene = Scene::new();
-    refused(scene.grow(32), "volume data has 64Mi, of which 10Mi are used, and a volume never shrinks");
-    assert_eq!(scene.grow(64), Ok(vec![]));
+    let mut fixture = VolumeFixture::new();
+    refused(fixture.grow(32), "volume data has 64Mi, of which 10Mi are used, and a volume never shrinks");
+    assert_eq!(fixture.grow(64), Ok(vec![]));
 }
 
 #[test]
 fn tasks_are_bounded_and_end_with_their_results() {
-    let mut scene = Scene::new();
-    refused(scene.request(Task::Verify), "has no backup");
-    refused(scene.request(Task::DeleteSnapshot(1)), "snapshot 1 of volume data does not exist");
-    (0..limits::VOLUME_TASKS).for_each(|_| drop(scene.request(Task::Snapshot).expect("waits")));
-    refused(scene.request(Task::Backup), "tasks that wait");
-    let now = scene.world.now;
-    let told = scene.report(scene.data, |report| {
+    let mut fixture = VolumeFixture::new();
+    refused(fixture.request(Task::Verify), "has no backup");
+    refused(fixture.request(Task::DeleteSnapshot(1)), "snapshot 1 of volume data does not exist");
+    (0..limits::VOLUME_TASKS).for_each(|_| drop(fixture.request(Task::Snapshot).expect("waits")));
+    refused(fixture.request(Task::Backup), "tasks that wait");
+    let now = fixture.sim.now;
+    let events = fixture.report(fixture.data, |report| {
         report.snapshots.push(snapshot(1, now));
         report.results.insert(2, TaskResult::Snapshot(1));
     });
-    assert_eq!(told, ["volume.snapshot_taken", "volume.task_ended"]);
-    let tasks = &scene.plan(scene.home).volumes[&scene.data].tasks;
+    assert_eq!(events, ["volume.snapshot_taken", "volume.task_ended"]);
+    let tasks = &fixture.plan(fixture.home).volumes[&fixture.data].tasks;
     assert!(tasks.contains_key(&1) && !tasks.contains_key(&2));
-    refused(scene.request(Task::Snapshot), "snapshots of one volume");
-    scene.world.state.volumes.stores.clear();
-    refused(scene.request(Task::Backup), "no backup store");
+    refused(fixture.request(Task::Snapshot), "snapshots of one volume");
+    fixture.sim.state.volumes.stores.clear();
+    refused(fixture.request(Task::Backup), "no backup store");
 }
 
 #[test]
-fn a_volume_is_deleted_only_when_detached_and_proven_and_its_backups_stay() {
-    let mut scene = Scene::new();
-    let (data, env, home) = (scene.data, scene.env, scene.home);
-    refused(scene.delete(data, true), "attached to process db");
-    scene.deploy(bare());
-    assert_eq!(scene.plan(home).volumes[&data].desired, DesiredVolume::Active, "detaching deletes nothing");
-    refused(scene.delete(data, false), "has no proven backup");
-    refused(scene.world.delete_env(env), "still has volumes: shop/prod/data");
-    refused(scene.world.delete_app(scene.world.state.envs[&env].app), "still has volumes");
-    let made = scene.prove(1);
-    let loss = holdfast_domain::volumes::deletion(&scene.world.state, data, false).expect("allowed");
+fn delete_needs_detached_verified_volume_and_keeps_backups() {
+    let mut fixture = VolumeFixture::new();
+    let (data, env, home) = (fixture.data, fixture.env, fixture.home);
+    refused(fixture.delete(data, true), "attached to process db");
+    fixture.deploy(bare());
+    assert_eq!(fixture.plan(home).volumes[&data].desired, DesiredVolume::Active, "detaching deletes nothing");
+    refused(fixture.delete(data, false), "has no proven backup");
+    refused(fixture.sim.delete_env(env), "still has volumes: shop/prod/data");
+    refused(fixture.sim.delete_app(fixture.sim.state.envs[&env].app), "still has volumes");
+    let made = fixture.prove(1);
+    let loss = holdfast_domain::volumes::deletion(&fixture.sim.state, data, false).expect("allowed");
     assert_eq!(loss.from, Some(made.at));
-    scene.power(home, false);
-    scene.delete(data, false).expect("deleted");
-    scene.world.delete_env(env).expect("deleted");
-    scene.power(home, true);
-    assert_eq!(scene.plan(home).volumes[&data].desired, DesiredVolume::Deleted);
+    fixture.power(home, false);
+    fixture.delete(data, false).expect("deleted");
+    fixture.sim.delete_env(env).expect("deleted");
+    fixture.power(home, true);
+    assert_eq!(fixture.plan(home).volumes[&data].desired, DesiredVolume::Deleted);
     let removed = VolumeReport { sequence: 1, condition: Condition::Deleted, ..VolumeReport::default() };
-    assert_eq!(scene.report(data, |report| *report = removed), ["volume.removed"]);
-    assert!(scene.plan(home).volumes.is_empty());
-    assert_eq!(scene.volume(data).last_proven(), Some(&made));
+    assert_eq!(fixture.report(data, |report| *report = removed), ["volume.removed"]);
+    assert!(fixture.plan(home).volumes.is_empty());
+    assert_eq!(fixture.volume(data).last_proven(), Some(&made));
 }
 
 #[test]
 fn a_node_with_a_volume_is_not_removed() {
-    let mut scene = Scene::new();
-    scene.power(scene.home, false);
-    scene.world.disable(scene.home).expect("disabled");
-    refused(scene.world.remove(scene.home, &[PARTIAL_VIEW_REMOVES_NOTHING]), "node home still has volumes");
+    let mut fixture = VolumeFixture::new();
+    fixture.power(fixture.home, false);
+    fixture.sim.disable(fixture.home).expect("disabled");
+    refused(fixture.sim.remove(fixture.home, &[PARTIAL_VIEW_REMOVES_NOTHING]), "node home still has volumes");
 }
 
 #[test]
-fn nothing_of_volumes_is_written_before_every_member_reads_it() {
-    let mut scene = Scene::new();
-    scene.world.state.format = 4;
-    assert_eq!(scene.create("more", 64, None), Err(Rejection::NotUpgraded));
+fn volume_events_wait_until_all_members_support_them() {
+    let mut fixture = VolumeFixture::new();
+    fixture.sim.state.format = 4;
+    assert_eq!(fixture.create("more", 64, None), Err(Rejection::NotUpgraded));
     let mut next = database();
     next.image.reference.push('1');
-    assert_eq!(scene.world.apply(next), Err(Rejection::NotUpgraded));
-    let instance = scene.world.state.writer(scene.data).expect("runs");
+    assert_eq!(fixture.sim.apply(next), Err(Rejection::NotUpgraded));
+    let instance = fixture.sim.state.writer(fixture.data).expect("runs");
     let waiting = Change::Waiting { reason: Reason::VolumeInUse, detail: String::new() };
-    assert_eq!(scene.world.report(instance, waiting), []);
+    assert_eq!(fixture.sim.report(instance, waiting), []);
 }
 
 #[test]
 fn alerts_begin_and_end_with_their_conditions() {
-    let mut scene = Scene::new();
-    let (data, failure) = (scene.data, Some(Failure { at: scene.world.now, error: "no bucket".into() }));
-    assert_eq!(scene.alerts(), []);
-    scene.report(data, |report| report.backup_failure = failure.clone());
-    assert_eq!(scene.alerts(), [Alert::VolumeBackupFailed]);
-    scene.report(data, |report| (report.backup_failure, report.verify_failure) = (None, failure));
-    assert_eq!(scene.alerts(), [Alert::VolumeUnproven]);
-    scene.report(data, |report| report.verify_failure = None);
-    assert_eq!(scene.alerts(), []);
+    let mut fixture = VolumeFixture::new();
+    let (data, failure) = (fixture.data, Some(Failure { at: fixture.sim.now, error: "no bucket".into() }));
+    assert_eq!(fixture.alerts(), []);
+    fixture.report(data, |report| report.backup_failure = failure.clone());
+    assert_eq!(fixture.alerts(), [Alert::VolumeBackupFailed]);
+    fixture.report(data, |report| (report.backup_failure, report.verify_failure) = (None, failure));
+    assert_eq!(fixture.alerts(), [Alert::VolumeUnproven]);
+    fixture.report(data, |report| report.verify_failure = None);
+    assert_eq!(fixture.alerts(), []);
     // Backups that silently stop.
-    scene.world.wait(DurationMs::from_secs(5 * 3600));
-    assert_eq!(scene.alerts(), [Alert::VolumeUnproven]);
-    scene.prove(1);
+    fixture.sim.wait(DurationMs::from_secs(5 * 3600));
+    assert_eq!(fixture.alerts(), [Alert::VolumeUnproven]);
+    fixture.prove(1);
     for (used, alerts) in [(57, &[][..]), (58, &[Alert::VolumeFull]), (57, &[Alert::VolumeFull]), (50, &[])] {
-        scene.used = used;
-        assert_eq!(scene.alerts(), alerts, "{used} of 64");
+        fixture.used = used;
+        assert_eq!(fixture.alerts(), alerts, "{used} of 64");
     }
-    scene.power(scene.home, false);
-    assert_eq!(scene.alerts(), [Alert::VolumeNodeLost]);
-    scene.power(scene.home, true);
-    scene.report(data, |report| report.condition = Condition::Damaged("bad block".into()));
-    assert_eq!(scene.alerts(), [Alert::VolumeDamaged]);
-    let seen = scene.world.observed.nodes.get_mut(&scene.other).and_then(|it| it.agent.as_mut());
+    fixture.power(fixture.home, false);
+    assert_eq!(fixture.alerts(), [Alert::VolumeNodeLost]);
+    fixture.power(fixture.home, true);
+    fixture.report(data, |report| report.condition = Condition::Damaged("bad block".into()));
+    assert_eq!(fixture.alerts(), [Alert::VolumeDamaged]);
+    let seen = fixture.sim.observed.nodes.get_mut(&fixture.other).and_then(|it| it.agent.as_mut());
     seen.expect("seen").pressure = Some(Reason::DiskFull);
-    let steps = plan::alerts(&scene.world.state, &scene.world.observed, scene.world.now);
+    let steps = plan::alerts(&fixture.sim.state, &fixture.sim.observed, fixture.sim.now);
     assert_eq!(steps.iter().map(|step| &*step.why).collect::<Vec<_>>(), ["disk.pressure"]);
 }
 
 #[test]
 fn the_alert_of_one_volume_does_not_hide_that_of_another() {
-    let mut scene = Scene::new();
-    scene.world.ok(Command::Webhook(WebhookCommand::CreateChannel {
-        org: scene.world.org,
+    let mut fixture = VolumeFixture::new();
+    fixture.sim.ok(Command::Webhook(WebhookCommand::CreateChannel {
+        org: fixture.sim.org,
         name: name("ops"),
         url: "https://hooks.example/…".into(),
         alerts: vec!["volume.damaged".into()],
         channel: Channel { kind: ChannelKind::Slack, target: vec![1].into() },
     }));
-    let more = scene.create("more", 64, None).expect("created");
-    for volume in [scene.data, more] {
-        scene.report(volume, |report| report.condition = Condition::Damaged("bad block".into()));
-        scene.seconds(3);
+    let more = fixture.create("more", 64, None).expect("created");
+    for volume in [fixture.data, more] {
+        fixture.report(volume, |report| report.condition = Condition::Damaged("bad block".into()));
+        fixture.seconds(3);
     }
-    assert_eq!(scene.world.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>(), 2);
+    assert_eq!(fixture.sim.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>(), 2);
 }

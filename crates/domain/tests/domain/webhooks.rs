@@ -2,7 +2,7 @@
 
 use crate::{
     config::{Desk, set},
-    world::name,
+    sim_cluster::name,
 };
 use holdfast_domain::{
     Actor, Command, Envelope, Event, Rejection,
@@ -19,13 +19,13 @@ fn create(
     below: Option<&str>,
 ) -> Result<WebhookId, Rejection> {
     let command = WebhookCommand::Create {
-        org: desk.world.org,
+        org: desk.sim.org,
         name: name(called),
         url: "https://chat.example/hook".into(),
         kinds: kinds.iter().map(|kind| (*kind).into()).collect(),
         below: below.map(|path| path.parse().expect("a path")),
     };
-    let events = desk.world.submit(Command::Webhook(command))?;
+    let events = desk.sim.submit(Command::Webhook(command))?;
     match &events[0] {
         Event::Webhook(WebhookEvent::Created { webhook, .. }) => Ok(*webhook),
         other => panic!("{other:?}"),
@@ -33,20 +33,20 @@ fn create(
 }
 
 fn hook(desk: &Desk, id: WebhookId) -> &Webhook {
-    &desk.world.state.webhooks.all[&id]
+    &desk.sim.state.webhooks.all[&id]
 }
 
 fn waiting(desk: &Desk, id: WebhookId) -> Vec<&'static str> {
-    let event = |id: &EventId| desk.world.log[id.get() as usize - 1].event.kind();
+    let event = |id: &EventId| desk.sim.log[id.get() as usize - 1].event.kind();
     hook(desk, id).waiting.iter().map(event).collect()
 }
 
 fn serve(desk: &mut Desk, webhook: WebhookId, delivered: Vec<EventId>, given_up: Vec<GivenUp>) {
-    desk.world.ok(Command::Webhook(WebhookCommand::Serve { webhook, delivered, given_up }));
+    desk.sim.ok(Command::Webhook(WebhookCommand::Serve { webhook, delivered, given_up }));
 }
 
 #[test]
-fn each_hears_what_it_asked_for_in_order_and_nothing_from_before_it_was_there() {
+fn delivers_subscribed_events_in_order_since_creation() {
     let mut desk = Desk::new();
     desk.namespace("early", Settings::default());
     let all = create(&mut desk, "all", &[], None).expect("made");
@@ -70,7 +70,7 @@ fn each_hears_what_it_asked_for_in_order_and_nothing_from_before_it_was_there() 
         ]
     );
     let by = desk.ann;
-    let content = holdfast_domain::Content::of_namespace(&desk.world.state, europe);
+    let content = holdfast_domain::Content::of_namespace(&desk.sim.state, europe);
     let confirmed = Some(crate::config::confirmed("over"));
     desk.says(by, ConfigCommand::DeleteNamespace { namespace: europe, shown: content, confirmed })
         .expect("deleted");
@@ -78,9 +78,9 @@ fn each_hears_what_it_asked_for_in_order_and_nothing_from_before_it_was_there() 
 }
 
 #[test]
-fn a_write_is_heard_by_the_webhooks_of_its_org_whatever_other_orgs_have() {
+fn write_triggers_own_org_webhooks_regardless_of_others() {
     let mut desk = Desk::new();
-    let own = desk.world.org;
+    let own = desk.sim.org;
     // One org in front of it and one behind it, with names around those of its own.
     let orgs = [OrgId::from_u128(own.as_u128() - 1), own, OrgId::from_u128(own.as_u128() + 1)];
     let made = orgs.iter().zip(1..).flat_map(|(org, nth)| {
@@ -95,22 +95,22 @@ fn a_write_is_heard_by_the_webhooks_of_its_org_whatever_other_orgs_have() {
         })
     });
     for event in made.collect::<Vec<_>>() {
-        let (id, at) = (desk.world.state.head.next(), desk.world.now);
+        let (id, at) = (desk.sim.state.head.next(), desk.sim.now);
         let (epoch, actor, event) = (Epoch::new(1), Actor::System, Event::Webhook(event));
         let made = Envelope { id, epoch, at, actor, request: None, cause: None, sequence: 1, event };
-        desk.world.state.apply(&made);
-        desk.world.views.apply(&made);
+        desk.sim.state.apply(&made);
+        desk.sim.views.apply(&made);
     }
     desk.namespace("shop", Settings::default());
-    let all = desk.world.state.webhooks.all.iter();
+    let all = desk.sim.state.webhooks.all.iter();
     let heard: Vec<u128> =
         all.filter(|(_, found)| !found.waiting.is_empty()).map(|(id, _)| id.as_u128()).collect();
     assert_eq!(heard, [21, 22, 23]);
-    assert_eq!(desk.world.state.webhooks.of(own).count(), 3);
+    assert_eq!(desk.sim.state.webhooks.of(own).count(), 3);
 }
 
 #[test]
-fn what_was_served_waits_no_more_and_one_that_never_answers_is_suspended_and_says_so() {
+fn delivery_dequeues_and_unresponsive_webhook_is_suspended() {
     let mut desk = Desk::new();
     let id = create(&mut desk, "chat", &[], None).expect("made");
     let shop = desk.namespace("shop", Settings::default());
@@ -119,9 +119,9 @@ fn what_was_served_waits_no_more_and_one_that_never_answers_is_suspended_and_say
     }
     let events: Vec<EventId> = hook(&desk, id).waiting.iter().copied().collect();
     serve(&mut desk, id, events[..2].to_vec(), vec![]);
-    let head = desk.world.state.head;
+    let head = desk.sim.state.head;
     serve(&mut desk, id, events[..2].to_vec(), vec![]);
-    assert_eq!(desk.world.state.head, head, "it is written down once");
+    assert_eq!(desk.sim.state.head, head, "it is written down once");
     let gone = |event: &EventId| GivenUp { event: *event, tries: 8, why: "no answer".into() };
     serve(&mut desk, id, vec![], events[2..].iter().map(gone).collect());
     assert_eq!(holdfast_domain::WEBHOOK_SUSPEND_AFTER, 3);
@@ -130,7 +130,7 @@ fn what_was_served_waits_no_more_and_one_that_never_answers_is_suspended_and_say
     let why = found.suspended.as_deref().expect("suspended");
     assert_eq!(why, "3 events in a row were not delivered, the last one because no answer");
     desk.write(shop, &[set("a", "5")]).expect("written");
-    desk.world.ok(Command::Webhook(WebhookCommand::Retry { webhook: id }));
+    desk.sim.ok(Command::Webhook(WebhookCommand::Retry { webhook: id }));
     let found = hook(&desk, id);
     assert_eq!(found.suspended, None);
     let again: Vec<EventId> = found.waiting.iter().copied().collect();
@@ -138,7 +138,7 @@ fn what_was_served_waits_no_more_and_one_that_never_answers_is_suspended_and_say
 }
 
 #[test]
-fn one_that_goes_on_by_itself_gets_what_it_missed_and_somebody_has_to_ask_for_what_is_older() {
+fn auto_retry_requeues_missed_events_but_not_older_ones() {
     let mut desk = Desk::new();
     let id = create(&mut desk, "chat", &[], None).expect("made");
     let shop = desk.namespace("shop", Settings::default());
@@ -153,29 +153,29 @@ fn one_that_goes_on_by_itself_gets_what_it_missed_and_somebody_has_to_ask_for_wh
     assert!(hook(&desk, id).suspended.is_some());
 
     let retry = Command::Webhook(WebhookCommand::Retry { webhook: id });
-    desk.world.ok(retry.clone());
+    desk.sim.ok(retry.clone());
     let found = hook(&desk, id);
     assert_eq!(found.suspended, None);
     assert!(found.waiting.iter().eq(&events[2..]), "{:?}", found.waiting);
     assert!(found.given_up.keys().eq(&events[..1]), "{:?}", found.given_up);
     let ann = desk.ann;
-    desk.world.submit_as(Actor::Person(ann), &retry, None, None);
+    desk.sim.submit_as(Actor::Person(ann), &retry, None, None);
     assert!(hook(&desk, id).waiting.contains(&events[0]));
 }
 
 #[test]
-fn only_the_platform_says_what_was_served_and_names_and_kinds_are_checked() {
+fn only_platform_records_delivery_and_input_is_validated() {
     let mut desk = Desk::new();
     let id = create(&mut desk, "chat", &["change"], None).expect("made");
     assert!(matches!(create(&mut desk, "chat", &[], None), Err(Rejection::NameTaken { .. })));
     assert!(matches!(create(&mut desk, "other", &["chang"], None), Err(Rejection::Invalid { .. })));
-    desk.world.ok(Command::Webhook(WebhookCommand::Test { webhook: id }));
+    desk.sim.ok(Command::Webhook(WebhookCommand::Test { webhook: id }));
     assert_eq!(waiting(&desk, id), ["webhook.tested"]);
     let delivered = hook(&desk, id).waiting.iter().copied().collect();
     let serve = Command::Webhook(WebhookCommand::Serve { webhook: id, delivered, given_up: vec![] });
     let ann = desk.ann;
-    desk.world.submit_as(Actor::Person(ann), &serve, None, None);
+    desk.sim.submit_as(Actor::Person(ann), &serve, None, None);
     assert_eq!(waiting(&desk, id).len(), 1);
-    desk.world.ok(Command::Webhook(WebhookCommand::Delete { webhook: id }));
+    desk.sim.ok(Command::Webhook(WebhookCommand::Delete { webhook: id }));
     create(&mut desk, "chat", &[], None).expect("its name is free");
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    backend::EDGE_RETIRED,
+    backend::METRICS_RETIRED_INSTANCES_MAX,
     backend::{InstanceCounters, OpenConnection},
     connection::Outcome,
 };
@@ -96,11 +96,14 @@ fn acked_means_unused() {
     });
     assert_eq!(active.acknowledged(), Generation::new(GENERATIONS));
     assert_eq!(active.draining(), []);
-    assert!(active.instance_metrics().len() <= EDGE_RETIRED + 1, "old instances are forgotten");
+    assert!(
+        active.instance_metrics().len() <= METRICS_RETIRED_INSTANCES_MAX + 1,
+        "old instances are forgotten"
+    );
 }
 
 #[test]
-fn a_table_in_use_delays_the_acknowledgement_of_later_ones() {
+fn table_in_use_delays_ack_of_later_tables() {
     let active = ActiveTable::new();
     active.change(&plan(1, vec![]), &Reserved::default());
     let first = active.table();

@@ -139,7 +139,7 @@ impl Store {
         }
         let mut result = Ok(());
         let fingerprints: Vec<Digest> = missing.keys().cloned().collect();
-        for batch in fingerprints.chunks(limits::CERTIFICATES_FETCHED) {
+        for batch in fingerprints.chunks(limits::CERTIFICATE_FETCH_BATCH_MAX) {
             let fetched = timeout(limits::LEASE_SUSPECT.into(), link.certificates(batch.to_vec())).await;
             let fetched = fetched.map_err(|_| "cannot fetch certificates: no answer in time")?;
             for certified in fetched.map_err(|error| format!("cannot fetch certificates: {error}"))? {

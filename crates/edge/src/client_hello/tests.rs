@@ -81,7 +81,7 @@ fn name(text: &str) -> Result<Progress, Error> {
 }
 
 #[test]
-fn the_name_is_found_however_the_bytes_are_cut() {
+fn parses_sni_at_any_split() {
     let raw = rustls_hello(Some("shop.example"), None);
     for cut in 1..raw.len() {
         let mut reader = Reader::default();
@@ -92,7 +92,7 @@ fn the_name_is_found_however_the_bytes_are_cut() {
 }
 
 #[test]
-fn the_name_is_found_byte_by_byte_over_many_records() {
+fn parses_sni_byte_by_byte_across_records() {
     for fragment in [None, Some(32), Some(64), Some(301)] {
         let raw = rustls_hello(Some("shop.example"), fragment);
         let mut reader = Reader::default();
@@ -179,7 +179,7 @@ fn a_long_hello_is_read_up_to_the_limit() {
 
 proptest! {
     #[test]
-    fn any_bytes_in_any_pieces_are_answered(
+    fn arbitrary_bytes_parse_the_same_in_any_chunks(
         bytes in prop::collection::vec(any::<u8>(), 0..2 * CLIENT_HELLO),
         pieces in prop::collection::vec(1usize..600, 1..100),
     ) {
@@ -187,7 +187,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_hello_is_answered(
+    fn corrupt_hello_parses_the_same_in_any_chunks(
         places in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         cut in any::<prop::sample::Index>(),
         pieces in prop::collection::vec(1usize..600, 1..100),

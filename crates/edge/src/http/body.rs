@@ -1,7 +1,7 @@
 //! Bodies on their way through the edge: passed on frame by frame, with the limits of their route.
 
-use super::{client::Client, exchange::Exchange, pages::Refusal, pool::Borrowed, send_timeout};
-use crate::hosts::Lost;
+use super::{client::Client, error_pages::Refusal, exchange::Exchange, pool::Borrowed, send_timeout};
+use crate::host_health::Lost;
 use bytes::Bytes;
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
@@ -23,7 +23,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 /// How long an edge reads and discards the rest of a request that is already answered (`lingering_time`: 30 s).
 const HTTP_LINGER: DurationMs = DurationMs::from_secs(30);
 /// How long the client may pause meanwhile (`lingering_timeout`: 5 s).
-const HTTP_LINGER_PAUSE: DurationMs = DurationMs::from_secs(2);
+const HTTP_LINGER_IDLE_TIMEOUT: DurationMs = DurationMs::from_secs(2);
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
 
@@ -108,7 +108,7 @@ impl Drop for Upload {
         let request = upload.client.begin_request();
         runtime.spawn(timeout(HTTP_LINGER.into(), async move {
             let (_request, mut body) = (request, Pin::new(&mut upload.body));
-            let pause = HTTP_LINGER_PAUSE.into();
+            let pause = HTTP_LINGER_IDLE_TIMEOUT.into();
             while let Ok(Some(Ok(_))) =
                 timeout(pause, poll_fn(|context| body.as_mut().poll_frame(context))).await
             {}

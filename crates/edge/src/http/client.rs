@@ -1,6 +1,6 @@
 //! One client's connection: what its requests share, and what is seen of its bytes.
 
-use super::{HTTP_HEAD, headers::Origin, tunnel::Tunnel};
+use super::{HTTP_HEAD_BYTES, headers::Origin, tunnel::Tunnel};
 use crate::edge::Shared;
 use holdfast_types::HostName;
 use parking_lot::Mutex;
@@ -111,7 +111,7 @@ impl Client {
         if head.is_empty() && !bytes.is_empty() {
             self.note_progress();
         }
-        let room = HTTP_HEAD - head.len();
+        let room = HTTP_HEAD_BYTES - head.len();
         head.extend_from_slice(&bytes[..bytes.len().min(room)]);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     client::Client,
-    request::{self, Ambiguous},
+    request_validation::{self, Ambiguous},
 };
 use holdfast_types::{HostName, cookie, manifest::HttpVersion};
 use hyper::{
@@ -45,7 +45,7 @@ impl Origin {
     }
 
     fn new(client: &Client, authority: &str) -> Result<Self, Ambiguous> {
-        let (host, port) = request::split_authority(authority)?;
+        let (host, port) = request_validation::split_authority(authority)?;
         let (scheme, default_port) = if client.server_name.is_some() { ("https", 443) } else { ("http", 80) };
         let node = match client.address {
             IpAddr::V4(address) => address.to_string(),

@@ -10,12 +10,12 @@
 
 mod body;
 mod client;
+mod error_pages;
 mod exchange;
 mod headers;
-mod pages;
 pub mod pool;
 mod proxy;
-mod request;
+mod request_validation;
 mod send_timeout;
 mod socket;
 mod tunnel;
@@ -46,7 +46,7 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 /// The largest head of a request or response, in bytes.
-const HTTP_HEAD: usize = 64 << 10;
+const HTTP_HEAD_BYTES: usize = 64 << 10;
 /// Requests in progress on one HTTP/2 connection (`http2_max_concurrent_streams`: 128).
 const HTTP2_STREAMS: u32 = 128;
 /// The flow-control window of an upload over HTTP/2: 10 MB/s at a round trip of 100 ms. That of a connection is larger,
@@ -103,8 +103,8 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
     let io = TokioIo::new(ClientIo::http1(stream, client));
     let connection = http1::Builder::new()
         .header_read_timeout(None)
-        .max_header_size(HTTP_HEAD)
-        .max_buf_size(HTTP_HEAD)
+        .max_header_size(HTTP_HEAD_BYTES)
+        .max_buf_size(HTTP_HEAD_BYTES)
         .title_case_headers(true)
         .serve_connection(io, service_fn(|request| respond(client, request)))
         .with_upgrades();
@@ -119,10 +119,10 @@ async fn serve_http2(client: &Arc<Client>, stream: Box<TlsStream<Socket>>) {
     let io = TokioIo::new(ClientIo::http2(stream, client));
     let connection = http2::Builder::new(send_timeout::Executor(client.shared.config.send_wait))
         .max_concurrent_streams(HTTP2_STREAMS)
-        .max_header_list_size(HTTP_HEAD as u32)
+        .max_header_list_size(HTTP_HEAD_BYTES as u32)
         .initial_stream_window_size(UPLOAD_WINDOW)
         .initial_connection_window_size(8 * UPLOAD_WINDOW)
-        .max_send_buf_size(2 * HTTP_HEAD)
+        .max_send_buf_size(2 * HTTP_HEAD_BYTES)
         .serve_connection(io, service_fn(|request| respond(client, request)));
     drive(client, Box::pin(connection), HttpVersion::Http2, http2::Connection::graceful_shutdown).await;
 }

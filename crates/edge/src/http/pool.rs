@@ -3,7 +3,7 @@
 //! An HTTP/1 connection leaves the pool for each request. An HTTP/2 connection stays and is shared. Idle connections do
 //! not count as open for draining, and are closed after [`HTTP_POOL_IDLE`].
 
-use super::{HTTP_HEAD, body::Upload, socket::Socket};
+use super::{HTTP_HEAD_BYTES, body::Upload, socket::Socket};
 use crate::{backend::Target, connection::EDGE_CONNECT_TOTAL};
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
@@ -114,7 +114,7 @@ impl Borrowed {
         let sender = match version {
             HttpVersion::Http1 => {
                 let mut builder = http1::Builder::new();
-                builder.title_case_headers(true).max_buf_size(2 * HTTP_HEAD);
+                builder.title_case_headers(true).max_buf_size(2 * HTTP_HEAD_BYTES);
                 let (sender, connection) = builder.handshake(io).await?;
                 tokio::spawn(connection.with_upgrades());
                 Sender::Http1(sender)
@@ -126,8 +126,8 @@ impl Borrowed {
                 let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
                     .initial_stream_window_size(WINDOW)
                     .initial_connection_window_size(WINDOW * STREAMS as u32)
-                    .max_header_list_size(HTTP_HEAD as u32)
-                    .max_send_buf_size(2 * HTTP_HEAD)
+                    .max_header_list_size(HTTP_HEAD_BYTES as u32)
+                    .max_send_buf_size(2 * HTTP_HEAD_BYTES)
                     .handshake(io)
                     .await?;
                 let streams = Arc::new(AtomicUsize::new(STREAMS));

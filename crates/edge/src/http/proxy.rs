@@ -12,11 +12,11 @@
 use super::{
     body::{Download, Progress, Upload},
     client::{Client, InProgress},
+    error_pages::{self, Form, Refusal},
     exchange::Exchange,
     headers::{self, Origin, REQUEST_ID},
-    pages::{self, Form, Refusal},
     pool::Borrowed,
-    request,
+    request_validation,
     tunnel::Tunnel,
 };
 use crate::{
@@ -62,7 +62,10 @@ pub fn handle(request: InProgress, incoming: Request<Incoming>) -> BoxFuture<'st
         Err(refusal) => {
             client.shared.meter.refused(refusal.status().as_u16());
             // What follows an ambiguous request is as ambiguous.
-            (pages::refusal(refusal, &id, form), matches!(refusal, Refusal::Malformed(_) | Refusal::Connect))
+            (
+                error_pages::refusal(refusal, &id, form),
+                matches!(refusal, Refusal::Malformed(_) | Refusal::Connect),
+            )
         }
     };
     Box::pin(std::future::ready(finish(response, &client, version, is_last)))
@@ -109,14 +112,14 @@ fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted
         return Err(Refusal::Connect);
     }
     let (client, path) = (&request.client, head.uri.path());
-    let authority = request::check(head, &request.raw_head).map_err(Refusal::Malformed)?;
+    let authority = request_validation::check(head, &request.raw_head).map_err(Refusal::Malformed)?;
     let origin = Origin::of(client, authority).map_err(Refusal::Malformed)?;
     let host = origin.host.as_ref().ok_or_else(|| no_route(client, None))?;
     let certificates = &client.shared.certificates;
     if let Some(answer) =
         path.strip_prefix(CHALLENGES).and_then(|token| certificates.key_authorization(host, token))
     {
-        return Ok(Admitted::Answered(pages::text(answer)));
+        return Ok(Admitted::Answered(error_pages::text(answer)));
     }
     // A browser uses one connection for all hosts of its certificate (RFC 9113, 9.1.1).
     if client.server_name.as_ref().is_some_and(|name| name != host && !certificates.is_shared(name, host)) {
@@ -131,7 +134,7 @@ fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted
     };
     let route = routes.by_path(path);
     if routes.has_prefixes()
-        && routes.by_path(&request::normalized(path)).map(|r| r.id) != route.map(|r| r.id)
+        && routes.by_path(&request_validation::normalized(path)).map(|r| r.id) != route.map(|r| r.id)
     {
         return Err(Refusal::Malformed(
             "The path is ambiguous: without its escapes and dots it is another app's.",
@@ -158,7 +161,7 @@ fn redirect(shared: &Shared, origin: &Origin, host: &HostName, head: &Parts) -> 
         (None | Some(80), _) | (_, None | Some(443)) => String::new(),
         (_, Some(port)) => format!(":{port}"),
     };
-    pages::redirect(&format!("https://{host}{port}{}", target.unwrap_or("/"))).map(Admitted::Answered)
+    error_pages::redirect(&format!("https://{host}{port}{}", target.unwrap_or("/"))).map(Admitted::Answered)
 }
 
 /// Sends a request to an instance of its route. Not an `async fn`, which would have room for the request several times.
@@ -208,7 +211,7 @@ fn respond(
     exchange
         .respond(checked.as_ref().map_or_else(|refusal| refusal.status(), |(response, _)| response.status()));
     let mut response = match (checked, upgrade) {
-        (Err(refusal), _) => pages::refusal(refusal, &exchange.id, form),
+        (Err(refusal), _) => error_pages::refusal(refusal, &exchange.id, form),
         (Ok((mut response, connection)), Some((client, _)))
             if response.status() == StatusCode::SWITCHING_PROTOCOLS =>
         {

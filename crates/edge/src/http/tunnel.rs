@@ -1,7 +1,7 @@
 //! Connections that have switched to another protocol, such as WebSocket.
 
 use super::{client::Client, exchange::Exchange};
-use crate::hosts::Lost;
+use crate::host_health::Lost;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use std::time::Duration;

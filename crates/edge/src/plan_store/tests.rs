@@ -30,7 +30,7 @@ fn open(disk: &SimDisk) -> Result<PlanStore, OpenError> {
 }
 
 #[test]
-fn a_plan_is_there_again_after_a_restart() {
+fn plan_persists_across_restart() {
     let disk = SimDisk::new(1);
     let mut store = open(&disk).expect("an empty disk");
     assert_eq!(store.name().generation, Generation::ZERO);
@@ -43,7 +43,7 @@ fn a_plan_is_there_again_after_a_restart() {
 }
 
 #[test]
-fn generation_never_falls() {
+fn generation_never_decreases() {
     let disk = SimDisk::new(1);
     let mut store = open(&disk).expect("an empty disk");
     store.accept(plan(5)).expect("the first plan");
@@ -73,7 +73,7 @@ fn the_plan_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn a_full_disk_refuses_the_plan_and_keeps_the_one_held() {
+fn full_disk_rejects_new_plan_and_keeps_current() {
     let disk = SimDisk::new(1);
     let mut store = open(&disk).expect("an empty disk");
     store.accept(plan(1)).expect("the first plan");
@@ -162,12 +162,12 @@ fn fm_a2_edge_plan_survives_power_loss_on_faulty_disk() {
 fn adopting(generation: u64, upto: u64) -> EdgePlan {
     let of = BTreeMap::from([("here".to_owned(), Generation::new(upto))]);
     let (event, since) = (holdfast_types::EventId::new(3), Generation::new(upto + 1));
-    let adoption = Some(holdfast_types::history::Adoption { event, since, of });
+    let adoption = Some(holdfast_types::plan_lineage::Adoption { event, since, of });
     EdgePlan { cluster: "there".into(), adoption, ..plan(generation) }
 }
 
 #[test]
-fn a_new_log_is_followed_once_it_has_adopted_the_current_plan() {
+fn follows_new_log_after_it_adopts_current_plan() {
     let disk = SimDisk::new(1);
     let mut store = open(&disk).expect("an empty disk");
     store.accept(plan(5)).expect("the first plan");
@@ -187,7 +187,7 @@ fn a_new_log_is_followed_once_it_has_adopted_the_current_plan() {
 /// Power failures while another log takes over: the stored plan is always complete, and after the edge
 /// has used a plan of the new log, it never uses one of the old log again.
 #[test]
-fn fm_b_edge_goes_over_to_another_log_whole_or_not_at_all() {
+fn fm_b_edge_switches_log_atomically() {
     let mut came_over = 0;
     for seed in 0..1000 {
         let (disk, dice) = (SimDisk::new(seed), SimRandom::new(seed));

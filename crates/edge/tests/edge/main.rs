@@ -1,11 +1,11 @@
 //! The edge on real sockets: real TLS clients and servers, plans from a simulated control plane,
 //! and failures of each of them.
 
-mod stage;
+mod fixture;
 
-mod failing;
+mod connection_failures;
 mod http;
 mod plans;
 mod ports;
 mod routing;
-mod stopping;
+mod start_stop;

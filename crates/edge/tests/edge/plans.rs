@@ -1,6 +1,6 @@
 //! Plans that change under load, are refused or acknowledged, and are kept without the control plane.
 
-use crate::{failing::Silent, stage::*};
+use crate::{connection_failures::Silent, fixture::*};
 use holdfast_types::plan::{EdgePlan, NodeRole};
 use std::{
     sync::{
@@ -95,7 +95,7 @@ async fn thousands_of_changes_under_load_drop_and_misroute_nothing() {
 }
 
 #[tokio::test]
-async fn an_attempt_from_an_older_plan_holds_the_acknowledgement_back() {
+async fn connect_attempt_from_older_plan_delays_ack() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let silent = Silent::new(1);
     let mut config = config(dir.path());
@@ -160,7 +160,7 @@ async fn a_moved_name_is_served_by_its_new_owner_only() {
 }
 
 #[tokio::test]
-async fn generation_never_falls() {
+async fn generation_never_decreases() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (newer, older) = (Server::tls(1, env(1)).await, Server::tls(2, env(1)).await);
     let edge = start(config(dir.path()), Some(&control));
@@ -217,7 +217,7 @@ async fn fm_e2_edge_serves_from_disk_without_control() {
 }
 
 #[tokio::test]
-async fn fm_a_edge_serves_while_control_is_away() {
+async fn fm_a_edge_serves_while_control_is_down() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let shop = Server::tls(1, env(1)).await;
     let edge = start(config(dir.path()), Some(&control));
@@ -264,7 +264,7 @@ async fn only_removed_ports_are_closed() {
 }
 
 #[tokio::test]
-async fn a_stream_that_hangs_since_a_cut_is_replaced_when_a_lease_gets_through() {
+async fn replaces_hung_plan_stream_after_lease_succeeds() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     control.set_up(false);
     control.hangs.store(true, SeqCst);

@@ -1,6 +1,6 @@
 //! Ports that belong to no route: those reserved for Holdfast, and those in use by another program.
 
-use crate::stage::*;
+use crate::fixture::*;
 use std::{collections::BTreeSet, net::TcpListener};
 
 fn is_open(port: u16) -> bool {
@@ -9,7 +9,7 @@ fn is_open(port: u16) -> bool {
 
 /// A restarted server finds its port free, whatever an older log allowed, also if the edge starts without the server.
 #[tokio::test]
-async fn a_port_of_a_server_is_opened_for_no_route() {
+async fn routes_cannot_bind_server_ports() {
     let (dir, control, backend) =
         (tempfile::tempdir().expect("a directory"), Control::new(), Server::plain(1, env(1)).await);
     let (api, own) = (free_port(), free_port());
@@ -66,7 +66,7 @@ async fn a_reserved_port_stays_closed_without_servers() {
 }
 
 #[tokio::test]
-async fn a_lease_tells_which_ports_are_taken() {
+async fn lease_reports_ports_in_use() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let other = TcpListener::bind(loopback(0)).expect("a port");
     let (taken, own) = (other.local_addr().expect("bound").port(), free_port());

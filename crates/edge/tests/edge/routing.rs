@@ -1,6 +1,6 @@
 //! Which backend gets a connection, and that all bytes are relayed.
 
-use crate::stage::*;
+use crate::fixture::*;
 use holdfast_types::{
     manifest::ProxyProtocol,
     plan::{Backend, EdgeRoute},
@@ -99,7 +99,7 @@ async fn no_cross_env_route() {
 }
 
 #[tokio::test]
-async fn connections_go_round() {
+async fn balances_connections_round_robin() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let servers =
         [Server::plain(1, env(1)).await, Server::plain(2, env(1)).await, Server::plain(3, env(1)).await];
@@ -177,7 +177,7 @@ async fn each_direction_closes_independently() {
 }
 
 #[tokio::test]
-async fn the_client_is_named_in_proxy_protocol() {
+async fn proxy_protocol_carries_client_address() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let backend = TcpListener::bind(loopback(0)).await.expect("a port");
     let address = backend.local_addr().expect("bound");

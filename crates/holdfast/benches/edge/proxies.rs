@@ -5,8 +5,8 @@ use holdfast_api::{ClientError, LeaseAnswer};
 use holdfast_testkit::{Authority, Platform, Process, Role, Stamp, Target, free_ports, get_blocking};
 use holdfast_types::{
     Digest, EnvId, Generation, InstanceId, RouteId,
-    history::Held,
     plan::{self, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
+    plan_lineage::Held,
 };
 use std::{
     fs,
@@ -120,7 +120,7 @@ impl Proxy {
         Self { kind, by_name, tcp, https, authority: dir.join("ca.der"), process }
     }
 
-    /// Not by SIGKILL: an instrumented program writes its profile when it exits.
+    /// Stops it with SIGTERM; the edge must exit with 0.
     pub fn stop(self) {
         let status = self.process.terminate(START).expect("it stops");
         assert!(status.success() || !matches!(self.kind, Kind::Holdfast), "{status}");
@@ -200,8 +200,8 @@ listen https
 
 /// `holdfast edge`, enrolled at a server that is gone, with a plan on its disk that leads to the backend.
 fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
-    let program = &holdfast_testkit::program().to_string_lossy();
-    let mut platform = Platform::new(Path::new(program), dir).expect("a platform");
+    let program = holdfast_testkit::program();
+    let mut platform = Platform::new(&program, dir).expect("a platform");
     platform
         .start_server()
         .and_then(|()| platform.start_edge())
@@ -234,7 +234,7 @@ fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
         ..EdgePlan::default()
     };
     store(&data, Fixed(plan, CertifiedKey { fingerprint, chain, key }));
-    let mut command = pinned(program, true);
+    let mut command = pinned(&program.to_string_lossy(), true);
     command
         // With less room it would close idle connections early.
         .args(["edge", "--max-connections", "12000", "--tcp-address", "127.0.0.1", "--data-dir"])

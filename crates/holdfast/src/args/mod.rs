@@ -2,7 +2,7 @@
 
 #[cfg(test)]
 mod tests;
-pub mod when;
+pub mod time_spec;
 
 use crate::{commands::Daily, output::Form, roles::Role};
 use clap::{Args, Parser, Subcommand};

@@ -12,7 +12,7 @@ fn the_command_line_is_consistent() {
 }
 
 #[test]
-fn every_command_of_the_documentation_is_there() {
+fn documented_commands_are_defined() {
     let command = Cli::command();
     let known: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
     for name in [
@@ -205,7 +205,7 @@ fn leaves(command: &clap::Command, path: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_line_of_every_subcommand_is_understood() {
+fn parses_every_subcommand() {
     for path in leaves(&Cli::command(), "") {
         let begins = |line: &&str| line.split(' ').zip(path.split(' ')).all(|(a, b)| a == b);
         assert!(samples().any(|line| begins(&line)), "no sample of {path:?}");
@@ -245,7 +245,7 @@ fn no_argument_of_a_subcommand_has_the_id_of_a_global_one() {
 }
 
 #[test]
-fn help_tells_the_options_of_a_command_from_those_of_all() {
+fn help_separates_command_and_global_options() {
     let help = Cli::try_parse_from(["holdfast", "config", "publish", "--help"]).expect_err("it is help");
     let help = help.to_string();
     let (own, global) = help.split_once("Global options:").expect("a heading of their own");

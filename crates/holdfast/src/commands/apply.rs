@@ -1,6 +1,6 @@
 //! `apply`, `deploy` and `rollback`: show the difference, ask, send, wait, print the receipt
 
-use super::{follow, registries::with_import};
+use super::{registries::with_import, write_progress};
 use crate::{
     args::{Global, YesArgs},
     context::{Context, EnvironmentName},
@@ -107,7 +107,7 @@ async fn bring(
     // Deploy the digest that was shown, even if the tag has moved.
     request.digest = Some(plan.image.digest.clone());
     let done = context.write(routes::APPLY, &[&place.org], &request).await?;
-    follow::finish(context, Some(&place), done).await
+    write_progress::finish(context, Some(&place), done).await
 }
 
 /// There is nothing to change: nothing is sent. Follows the deploy of this manifest if it is still running.
@@ -122,16 +122,16 @@ async fn nothing_to_do(context: &Context, place: &EnvironmentName, plan: &PlanAn
                 under_way.unwrap_or_default()
             )),
         }
-        follow::note_routes(context, place).await;
+        write_progress::note_routes(context, place).await;
         return Ok(());
     };
     context
         .form
         .note(&format!("{place} is declared so already; following deploy {deploy}, which is under way"));
-    let row = follow::deploy_to_end(context, place, deploy, EventId::ZERO).await;
+    let row = write_progress::deploy_to_end(context, place, deploy, EventId::ZERO).await;
     let row = row.map_err(|ended| ended.of_read(&place.wait_deploy(deploy)))?;
     context.form.result(&Followed { plan, deploy: &row }, || format!("deploy {}  {}", row.id, row.state));
-    follow::deploy_failure(&row).map_or(Ok(()), Err)
+    write_progress::deploy_failure(&row).map_or(Ok(()), Err)
 }
 
 /// The JSON output of an apply that changed nothing and followed a running deploy.
@@ -240,7 +240,7 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
     let request = DeployRequest { image };
     let done = context.write(routes::DEPLOY, &place.names(), &request).await;
     let done = done.map_err(|failure| with_import(failure, &request.image))?;
-    follow::finish(context, Some(&place), done).await
+    write_progress::finish(context, Some(&place), done).await
 }
 
 /// One process with the image's own command and no way in.
@@ -269,7 +269,7 @@ pub async fn rollback(context: &Context, release: Option<String>, yes: YesArgs) 
     }
     let request = RollbackRequest { release };
     let done = context.write(routes::ROLLBACK, &place.names(), &request).await?;
-    follow::finish(context, Some(&place), done).await
+    write_progress::finish(context, Some(&place), done).await
 }
 
 #[cfg(test)]
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_manifest_is_sound() {
+    fn minimal_manifest_is_valid() {
         let manifest = least_manifest("shop".parse().expect("valid"), "registry.example/shop:1".into());
         assert_eq!(manifest.check(), Ok(()));
     }

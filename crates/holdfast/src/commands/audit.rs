@@ -1,8 +1,8 @@
 //! `audit`
 
-use super::follow;
+use super::write_progress;
 use crate::{
-    args::when::When,
+    args::time_spec::When,
     context::Context,
     failure::Failure,
     output::{self, Form},
@@ -131,7 +131,7 @@ async fn follow_rows(context: &Context, query: AuditQuery, printer: &mut Printer
         }
         AuditQuery { cursor: Some(cursor), last: None, ..next.clone() }
     };
-    follow::stream(query, open, take).await
+    write_progress::stream(query, open, take).await
 }
 
 /// Prints rows under one heading, and notes which journals are missing.
@@ -301,7 +301,7 @@ mod tests {
     use holdfast_api::{AuditRequest, AuditType};
 
     #[test]
-    fn a_row_is_one_line_whatever_was_asked_for() {
+    fn audit_row_stays_on_one_line_for_any_input() {
         let forged = "org x\n2026-11-22T10:00:00Z  executed   executed      tok_1  apply";
         let row = AuditRow {
             at: holdfast_types::Timestamp::from_ms(1_763_673_600_000),

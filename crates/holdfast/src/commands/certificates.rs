@@ -2,7 +2,7 @@
 
 use super::{
     confirm::{OptionalReasonArgs, quoted},
-    delete, follow,
+    delete, write_progress,
 };
 use crate::{context::Context, failure::Failure, files};
 use clap::Subcommand;
@@ -11,7 +11,7 @@ use holdfast_types::HostPattern;
 use std::path::{Path, PathBuf};
 
 /// Bytes of a file that `holdfast certs upload` reads.
-const CERTIFICATE_FILE: usize = 64 << 10;
+const CERTIFICATE_FILE_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Subcommand)]
 pub enum CertsVerb {
@@ -59,11 +59,11 @@ pub async fn run(context: &Context, verb: Option<CertsVerb>) -> Result<(), Failu
             done
         }
     };
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }
 
 fn pem(file: &Path) -> Result<SecretText, Failure> {
-    let text = files::read_text(file, CERTIFICATE_FILE as u64);
+    let text = files::read_text(file, CERTIFICATE_FILE_BYTES as u64);
     text.map(SecretText::new).map_err(|error| {
         let what = format!("{} cannot be read as PEM: {error}", file.display());
         Failure::usage(what, "holdfast certs upload --cert fullchain.pem --key privkey.pem")

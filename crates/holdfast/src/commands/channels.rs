@@ -2,7 +2,7 @@
 
 use super::{
     delete::{self, DeleteArgs},
-    follow,
+    write_progress,
 };
 use crate::{context::Context, failure::Failure, password};
 use clap::{Subcommand, ValueEnum};
@@ -82,5 +82,5 @@ pub async fn run(context: &Context, verb: Option<ChannelsVerb>) -> Result<(), Fa
             done
         }
     };
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }

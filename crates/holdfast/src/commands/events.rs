@@ -1,6 +1,6 @@
 //! `events`
 
-use super::follow;
+use super::write_progress;
 use crate::{
     context::Context,
     failure::Failure,
@@ -39,7 +39,7 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
             print(context.form, &event);
             event.id
         };
-        return follow::stream(after, open, take).await;
+        return write_progress::stream(after, open, take).await;
     }
     let mut left = args.limit;
     while left > 0 {

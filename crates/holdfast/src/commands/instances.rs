@@ -1,6 +1,6 @@
 //! `ps`, `scale` and `restart`
 
-use super::{apply::confirm, follow};
+use super::{apply::confirm, write_progress};
 use crate::{args::YesArgs, context::Context, failure::Failure, output};
 use holdfast_api::{InstanceRow, RestartRequest, ScaleRequest, routes};
 use holdfast_types::{Name, plan::LOST_AT_RESTART};
@@ -40,11 +40,11 @@ pub async fn scale(context: &Context, process: Name, replicas: u32) -> Result<()
     let done = context.write(routes::SCALE, &place.names(), &request).await?;
     let receipt = &done.receipt;
     if !context.wait || receipt.result.deploy.is_some() || done.unread.is_some() {
-        return follow::finish(context, Some(&place), done).await;
+        return write_progress::finish(context, Some(&place), done).await;
     }
-    let reached = follow::converged(context, &place, Some(&request.process), receipt.event).await;
+    let reached = write_progress::converged(context, &place, Some(&request.process), receipt.event).await;
     let reached = reached.map(drop).map_err(|ended| ended.of_write(receipt, &place.wait_converged()));
-    follow::finish(context, Some(&place), done).await?;
+    write_progress::finish(context, Some(&place), done).await?;
     reached
 }
 
@@ -66,5 +66,5 @@ pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Fai
     }
     let request = RestartRequest { process };
     let done = context.write(routes::RESTART, &place.names(), &request).await?;
-    follow::finish(context, Some(&place), done).await
+    write_progress::finish(context, Some(&place), done).await
 }

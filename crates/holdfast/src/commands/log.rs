@@ -290,7 +290,7 @@ mod tests {
     use holdfast_rt::{DiskError, Operation};
 
     #[test]
-    fn what_helps_is_said_for_each_trouble() {
+    fn suggests_remedy_for_each_error() {
         let disk = |kind: ErrorKind| {
             way_on(&ScanError::Disk(DiskError::new(Operation::Read, Path::new("log/1.seg"), kind.into())))
         };

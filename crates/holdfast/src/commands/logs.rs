@@ -4,7 +4,7 @@
 
 use super::instances::is_present;
 use crate::{
-    args::when::When,
+    args::time_spec::When,
     context::{Context, EnvironmentName},
     failure::Failure,
     output::{self, Form, ago},
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_logs_that_are_meant_are_chosen() {
+    fn selects_logs_matching_arguments() {
         let serving = [row(1, 1, None, false), row(2, 1, Some(50), false)];
         let gone = [row(3, 2, Some(70), true), row(4, 2, Some(90), true)];
         let chosen = |rows: &[LogRow], text: &str, since: Option<u64>| {
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_has_all_its_digits() {
+    fn formats_time_with_nanoseconds() {
         assert_eq!(time(1_795_213_219_461_297_084), "2026-11-20T22:20:19.461297084Z");
     }
 }

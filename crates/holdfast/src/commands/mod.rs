@@ -11,6 +11,7 @@ mod channels;
 mod cluster;
 mod config;
 pub mod confirm;
+mod confirmation_text;
 mod contexts;
 mod delete;
 mod dns;
@@ -18,8 +19,6 @@ mod doctor;
 mod environments;
 mod events;
 mod explain;
-mod explanation;
-mod follow;
 pub mod help;
 mod images;
 mod instances;
@@ -40,6 +39,7 @@ mod volumes;
 mod wait;
 mod webhooks;
 mod write;
+mod write_progress;
 
 pub use cluster::{backup::KeyArgs as BackupKeyArgs, recover::finish as finish_recovery};
 #[cfg(test)]

@@ -3,8 +3,9 @@
 use super::{
     confirm::OptionalReasonArgs,
     delete::{self, NodeArgs},
-    follow, placement,
+    placement,
     write::Executed,
+    write_progress,
 };
 use crate::{context::Context, failure::Failure, output};
 use clap::Subcommand;
@@ -94,18 +95,18 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
             return print_join_command(context, done).await;
         }
     };
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }
 
 /// Prints the receipt of a join token; for people, with the command to run on the new machine.
 async fn print_join_command(context: &Context, mut done: Executed) -> Result<(), Failure> {
     let Some(secret) = done.receipt.result.secret.as_mut().filter(|_| context.form.is_text()) else {
-        return follow::print_receipt(context, done).await;
+        return write_progress::print_receipt(context, done).await;
     };
     let server = url_for_others(&context.client.server(), holdfast_edge::own_addresses().first().copied());
     let url = server.as_deref().unwrap_or("https://SERVER:7070");
     *secret = format!("sudo holdfast join {} --token {secret}", holdfast_api::shell::quoted(url));
-    follow::print_receipt(context, done).await?;
+    write_progress::print_receipt(context, done).await?;
     output::note(match server {
         Some(_) => "run this on the new machine; the token works once",
         None => LOOPBACK_ONLY,

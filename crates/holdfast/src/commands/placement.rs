@@ -1,6 +1,6 @@
 //! `nodes label` and `nodes drain --wait`
 
-use super::{WAIT_DEFAULT, follow};
+use super::{WAIT_DEFAULT, write_progress};
 use crate::{context::Context, failure::Failure, output::Progress};
 use holdfast_api::{Code, NodeSettings, routes};
 use holdfast_types::{LabelValue, Name, ParseError, limits};
@@ -32,7 +32,7 @@ pub fn settings(changes: Vec<LabelChange>) -> NodeSettings {
 /// Drains a node and waits until it has no instances.
 pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure> {
     let done = context.write(routes::NODE_DRAIN, &[&node], &()).await?;
-    follow::print_receipt(context, done).await?;
+    write_progress::print_receipt(context, done).await?;
     let (deadline, mut progress) = (context.deadline(WAIT_DEFAULT), Progress::new(context.form));
     loop {
         let status = match context.rows_with(routes::NODES, &[], &[("consistency", "leader")]).await {

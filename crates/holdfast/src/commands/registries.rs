@@ -1,6 +1,6 @@
 //! `registries`
 
-use super::follow;
+use super::write_progress;
 use crate::{context::Context, failure::Failure, password};
 use clap::Subcommand;
 use holdfast_api::{Code, RegistryLoginRequest, SecretText, routes};
@@ -54,7 +54,7 @@ pub async fn run(context: &Context, verb: Option<RegistriesVerb>) -> Result<(), 
         }
         RegistriesVerb::Logout { registry } => {
             let done = context.write(routes::REGISTRY_LOGOUT, &[&context.org, &registry], &()).await?;
-            follow::print_receipt(context, done).await
+            write_progress::print_receipt(context, done).await
         }
         RegistriesVerb::Import { registries, from } => {
             import(context, registries, from.map_or_else(DockerConfig::of_user, DockerConfig::at)).await
@@ -66,7 +66,7 @@ pub async fn run(context: &Context, verb: Option<RegistriesVerb>) -> Result<(), 
 fn piped() -> Result<String, Failure> {
     let (mut text, usage) =
         (String::new(), "holdfast registries login REGISTRY --username NAME < password.txt");
-    let read = std::io::stdin().take(limits::REGISTRY_SECRET as u64 + 2).read_to_string(&mut text);
+    let read = std::io::stdin().take(limits::REGISTRY_SECRET_BYTES as u64 + 2).read_to_string(&mut text);
     read.map_err(|error| Failure::usage(format!("the password cannot be read: {error}"), usage))?;
     text.truncate(without_line_end(text.as_bytes()).len());
     if text.is_empty() { Err(Failure::usage("no password was given", usage)) } else { Ok(text) }
@@ -76,7 +76,7 @@ async fn log_in(context: &Context, registry: String, user: Credential) -> Result
     let password = SecretText::new(user.secret);
     let request = RegistryLoginRequest { registry, username: user.username, password };
     let done = context.write(routes::REGISTRY_LOGIN, &[&context.org], &request).await?;
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }
 
 async fn import(context: &Context, wanted: Vec<String>, file: DockerConfig) -> Result<(), Failure> {

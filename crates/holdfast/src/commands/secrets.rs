@@ -1,6 +1,6 @@
 //! `secrets`
 
-use super::{follow, write};
+use super::{write, write_progress};
 use crate::{
     context::{Context, EnvironmentName},
     failure::Failure,
@@ -122,7 +122,7 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
         }
         SecretsVerb::RotateKey => unreachable!("answered above"),
     };
-    follow::finish(context, Some(&place), done).await
+    write_progress::finish(context, Some(&place), done).await
 }
 
 /// Prints only the revealed secret, so that it can be redirected.
@@ -133,14 +133,14 @@ pub async fn shown(context: &Context, done: write::Executed) -> Result<(), Failu
             Ok(())
         }
         // A repeated request does not reveal the secret again.
-        _ => follow::print_receipt(context, done).await,
+        _ => write_progress::print_receipt(context, done).await,
     }
 }
 
 async fn change(context: &Context, place: &EnvironmentName, request: SecretsRequest) -> Result<(), Failure> {
     let done = context.write(routes::SECRETS_SET, &place.names(), &request).await?;
     let event = done.receipt.event;
-    follow::finish(context, Some(place), done).await?;
+    write_progress::finish(context, Some(place), done).await?;
     // Best effort: which secrets are still missing.
     if context.form.is_text()
         && let Ok(status) = context.client.clone().at_least(event).read(routes::SECRETS, &place.names()).await
@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_in_the_wrong_place_is_not_said_again() {
+    fn misplaced_secret_value_is_not_echoed() {
         for word in ["db_url=hunter2", "hunter2"] {
             let words = vec![word.parse().expect("every word is taken")];
             let failure = given(words, None, None).expect_err("it is no name");
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_taken_whole_or_refused() {
+    fn reads_whole_file_or_rejects_it() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("production.env");
         let comment = "#".repeat(limits::SECRETS_BYTES);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn instances_that_end_are_not_behind() {
+    fn terminating_instances_are_not_outdated() {
         let instance = |state: &str, version| SecretsInstance {
             id: holdfast_types::InstanceId::from_u128(1),
             process: "web".parse().expect("a name"),

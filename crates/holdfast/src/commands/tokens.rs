@@ -1,6 +1,6 @@
 //! `tokens` and `whoami`
 
-use super::follow;
+use super::write_progress;
 use crate::{args::Global, context::Context, failure::Failure, output};
 use clap::Subcommand;
 use holdfast_api::{TokenRequest, routes};
@@ -46,7 +46,7 @@ pub async fn run(context: &Context, global: &Global, verb: Option<TokensVerb>) -
         }
         TokensVerb::Revoke { token } => context.write(routes::TOKEN_REVOKE, &[&token], &()).await?,
     };
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }
 
 /// Who the token is.

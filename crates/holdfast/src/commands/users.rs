@@ -1,6 +1,6 @@
 //! `members`, `login` and `logout`
 
-use super::follow;
+use super::write_progress;
 use crate::{
     args::Global,
     context::{
@@ -84,8 +84,8 @@ pub async fn run(context: &Context, verb: Option<MembersVerb>) -> Result<(), Fai
     let done = match verb.unwrap_or(MembersVerb::List) {
         MembersVerb::List => return context.list(routes::MEMBERS, &[]).await,
         MembersVerb::Create { name, role, no_password } => {
-            let asked = (!no_password).then(|| password::ask_new(&format!("password of {name}: ")));
-            let password = asked.transpose()?;
+            let prompted = (!no_password).then(|| password::ask_new(&format!("password of {name}: ")));
+            let password = prompted.transpose()?;
             let request = PersonRequest { name, role, password };
             context.write(routes::MEMBER_ADD, &[], &request).await?
         }
@@ -94,8 +94,8 @@ pub async fn run(context: &Context, verb: Option<MembersVerb>) -> Result<(), Fai
                 let what = "nothing was asked for: name a role, or --password to be asked for one";
                 return Err(Failure::usage(what, format!("holdfast members set {name} --password")));
             }
-            let asked = password.then(|| password::ask_new(&format!("new password of {name}: ")));
-            let change = PersonChange { role, password: asked.transpose()? };
+            let prompted = password.then(|| password::ask_new(&format!("new password of {name}: ")));
+            let change = PersonChange { role, password: prompted.transpose()? };
             context.write(routes::MEMBER_SET, &[&name], &change).await?
         }
         MembersVerb::Delete { name } => context.write(routes::MEMBER_REMOVE, &[&name], &()).await?,
@@ -114,7 +114,7 @@ pub async fn run(context: &Context, verb: Option<MembersVerb>) -> Result<(), Fai
             done
         }
     };
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }
 
 /// Asks for the password, makes a token of the member's own, and saves it for the commands that follow.
@@ -209,5 +209,5 @@ pub async fn logout(context: &Context, global: &Global) -> Result<(), Failure> {
             Failure::usage(what, format!("rm {}", path.display()))
         })?;
     }
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }

@@ -13,13 +13,13 @@ struct Both {
 /// Prints the version of this program and of the server. A server that does not answer is no failure.
 pub async fn run(context: &Context) -> Result<(), Failure> {
     let version = env!("CARGO_PKG_VERSION");
-    let asked = context.client.read(routes::VERSION, &[]).await;
+    let response = context.client.read(routes::VERSION, &[]).await;
     if !context.form.is_text() {
-        output::json(&Both { version, server: asked.ok() });
+        output::json(&Both { version, server: response.ok() });
         return Ok(());
     }
     output::line(&format!("holdfast {version}"));
-    match asked {
+    match response {
         Ok(server) => {
             output::line(&format!(
                 "server {} (API {}, cluster {})",

@@ -1,6 +1,6 @@
 //! `wait`: for a converged environment, the end of a deploy, a ready server or an event
 
-use super::{WAIT_DEFAULT, follow};
+use super::{WAIT_DEFAULT, write_progress};
 use crate::{
     context::Context,
     failure::Failure,
@@ -20,7 +20,7 @@ pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
     match what {
         "converged" => {
             let place = context.place()?;
-            let reached = follow::converged(context, &place, None, EventId::ZERO).await;
+            let reached = write_progress::converged(context, &place, None, EventId::ZERO).await;
             let status = reached.map_err(|ended| ended.of_read("holdfast explain"))?;
             context.form.print(&status, || {
                 output::line(&format!("{place} is as declared, as of event {}", status.event));
@@ -38,17 +38,17 @@ pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
 
 async fn deploy_over(context: &Context, deploy: DeployId) -> Result<(), Failure> {
     let place = context.place()?;
-    let row = follow::deploy_to_end(context, &place, deploy, EventId::ZERO).await;
+    let row = write_progress::deploy_to_end(context, &place, deploy, EventId::ZERO).await;
     let row = row.map_err(|ended| ended.of_read(&place.wait_deploy(deploy)))?;
     context.form.result(&row, || format!("deploy {}  {}", row.id, row.state));
-    follow::deploy_failure(&row).map_or(Ok(()), Err)
+    write_progress::deploy_failure(&row).map_or(Ok(()), Err)
 }
 
 async fn server_ready(context: &Context) -> Result<(), Failure> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
     let look = async || context.client.read(routes::HEALTH_READY, &[]).await;
-    let ready = follow::persistently(look, deadline, &mut progress).await;
+    let ready = write_progress::persistently(look, deadline, &mut progress).await;
     let ready =
         ready.map_err(|error| error.map_or_else(|| too_long("the server is not ready"), Failure::of_read))?;
     context.form.print(&ready, || {
@@ -64,7 +64,7 @@ async fn event_there(context: &Context, event: EventId) -> Result<(), Failure> {
     let query = EventsQuery { after: before, limit: Some(1), wait: false };
     loop {
         let look = async || context.client.read_with(routes::EVENTS, &[], &query).await;
-        let ends_at = match follow::persistently(look, deadline, &mut progress).await {
+        let ends_at = match write_progress::persistently(look, deadline, &mut progress).await {
             Ok(page) if page.head >= event => {
                 // The token may not be allowed to read this event.
                 if let Some(found) = page.events.iter().find(|found| found.id == event) {

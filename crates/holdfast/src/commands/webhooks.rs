@@ -1,6 +1,6 @@
 //! `webhooks`
 
-use super::follow;
+use super::write_progress;
 use crate::{context::Context, failure::Failure};
 use clap::Subcommand;
 use holdfast_api::{WebhookRequest, routes};
@@ -56,5 +56,5 @@ pub async fn run(context: &Context, verb: Option<WebhooksVerb>) -> Result<(), Fa
         }
         WebhooksVerb::Retry { name } => context.write(routes::WEBHOOK_RETRY, &[org, &name], &()).await?,
     };
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }

@@ -1,6 +1,6 @@
 //! Sends a write once and reports its outcome, also if it is interrupted; see [`holdfast_api::Sending`].
 
-use super::follow;
+use super::write_progress;
 use crate::{
     context::Context,
     failure::Failure,
@@ -19,7 +19,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 /// How long the command line polls for the outcome of a request after losing the connection.
-const OUTCOME_ASK: DurationMs = DurationMs::from_secs(5);
+const OUTCOME_POLL_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
 /// A write that was executed.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub async fn once<T>(
     if context.form.is_text() && !context.names_request() {
         output::note(&format!("request {id}"));
     }
-    let lookup_timeout = OUTCOME_ASK.into();
+    let lookup_timeout = OUTCOME_POLL_TIMEOUT.into();
     let sending = Sending { id, to: &context.client, others: &context.others, lookup_timeout, next };
     let doubt = |error: &ClientError| {
         // With JSON standard error has only the problem.
@@ -112,13 +112,13 @@ fn earlier(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
 /// Rebuilds the receipt of a request from its events, after its answer was lost.
 async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed {
     let (id, last) = (state.request_id, state.event.unwrap_or(EventId::ZERO));
-    let client = by.clone().with_timeout(OUTCOME_ASK.into());
-    let deadline = Instant::now() + OUTCOME_ASK.into();
+    let client = by.clone().with_timeout(OUTCOME_POLL_TIMEOUT.into());
+    let deadline = Instant::now() + OUTCOME_POLL_TIMEOUT.into();
     let first = EventId::new(last.get().saturating_sub(limits::COMMAND_EVENTS as u64));
     let query = EventsQuery { after: first, limit: Some(limits::COMMAND_EVENTS), wait: false };
     let mut progress = output::Progress::new(Form::Json);
     let look = async || client.read_with(routes::EVENTS, &[], &query).await;
-    let (page, unread) = match follow::persistently(look, deadline, &mut progress).await {
+    let (page, unread) = match write_progress::persistently(look, deadline, &mut progress).await {
         Ok(page) => (page.events, None),
         Err(error) => (
             Vec::new(),

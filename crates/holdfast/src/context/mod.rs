@@ -123,7 +123,7 @@ impl Context {
             format!("the saved token is for {} only, and is not shown to {stranger}", known.join(","))
         });
         let token = global.token.clone().or_else(|| saved.token.filter(|_| stranger.is_none()));
-        let answer = limits::CLIENT_ANSWER.as_ms();
+        let answer = limits::CLIENT_RESPONSE_TIMEOUT.as_ms();
         let answer = global.timeout.map_or(answer, |timeout| timeout.as_ms().clamp(1, answer));
         let client = |server: &String| match Client::new(server, token.clone()) {
             Ok(client) => {
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_the_directory_and_that_over_what_was_saved() {
+    fn precedence_is_flags_then_directory_then_saved() {
         let shop: Name = "shop".parse().expect("valid");
         let context = Context::compose(&Global::default(), saved(), Some(shop.clone())).expect("composed");
         assert_eq!(context.client.server(), "https://10.0.0.1:7070");
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_known_by_its_socket_may_be_named_with_its_fingerprint() {
+    fn socket_server_accepts_url_with_fingerprint() {
         let has = |server: String| {
             let saved = Saved { server: Some(DEFAULT_SERVER.into()), ..saved() };
             let global = Global { server: Some(server), ..Global::default() };
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn other_servers_are_named_behind_the_first() {
+    fn parses_fallback_servers_after_the_first() {
         let two = |server: Option<&str>, saved: Saved| {
             let global = Global { server: server.map(str::to_owned), ..Global::default() };
             Context::compose(&global, saved, None).expect("composed")
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fingerprint_that_was_saved_is_not_lost_and_not_mixed_up() {
+    fn saved_fingerprint_stays_with_its_server() {
         let (one, two) = (format!("sha256={}", "ab".repeat(32)), format!("sha256={}", "cd".repeat(32)));
         let known = format!("https://10.0.0.1:7070#{one}");
         let composed = |given: Option<&str>| {

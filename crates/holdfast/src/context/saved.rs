@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_goes_to_the_context_that_it_names_by_name_or_by_server() {
+    fn selects_context_by_name_or_server() {
         let mut saved = one();
         saved.begin("far".parse().expect("valid"));
         (saved.server, saved.token) = (Some("https://far:7070".into()), Some("hf_far".into()));

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_replaced_as_one_keeps_its_mode_and_is_left_alone_when_it_says_the_same() {
+    fn replaces_atomically_keeps_mode_and_skips_unchanged() {
         let dir = tempfile::tempdir().expect("a directory");
         let (path, link) = (dir.path().join("real"), dir.path().join("link"));
         assert!(replace(&path, b"1").expect("written"));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_written_in_place_says_the_new_text_and_no_more() {
+    fn in_place_write_truncates_old_content() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("a");
         fs::write(&path, "a long text").expect("written");

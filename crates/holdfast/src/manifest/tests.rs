@@ -39,7 +39,7 @@ fn check(from: &str, to: &str, expected: &str) {
 }
 
 #[test]
-fn the_manifest_of_the_documentation_is_taken() {
+fn accepts_documented_manifest() {
     let manifest = parse("holdfast.toml", GOOD).expect("good");
     assert_eq!(manifest.app.as_str(), "shop");
     assert_eq!(manifest.processes.len(), 1);
@@ -50,7 +50,7 @@ fn the_manifest_of_the_documentation_is_taken() {
 }
 
 #[test]
-fn an_unknown_key_is_shown_with_the_nearest_one() {
+fn unknown_key_suggests_closest_match() {
     check(
         "replicas = 2",
         "replica = 2",
@@ -94,7 +94,7 @@ holdfast.toml:16:1: unknown key `hots` in routes[0]
 }
 
 #[test]
-fn a_wrong_type_says_what_is_wanted() {
+fn type_error_names_expected_type() {
     check(
         "replicas = 2",
         "replicas = \"two\"",
@@ -138,7 +138,7 @@ holdfast.toml:11:12: processes.web.replicas: is the number `-1`
 }
 
 #[test]
-fn a_size_or_span_without_unit_says_so() {
+fn reports_missing_size_or_duration_unit() {
     check(
         "\"256Mi\"",
         "\"256\"",
@@ -162,7 +162,7 @@ holdfast.toml:13:70: processes.web.health.interval: "5" is not a valid duration:
 }
 
 #[test]
-fn a_word_that_is_none_of_the_values_is_shown_with_the_nearest() {
+fn unknown_enum_value_suggests_closest_match() {
     check(
         "mode = \"tls\"",
         "mode = \"tsl\"",
@@ -244,7 +244,7 @@ holdfast.toml:1:10: schema: is 2, and this Holdfast reads schema 1
 }
 
 #[test]
-fn wrong_placement_rules_are_shown_where_they_stand() {
+fn placement_errors_include_location() {
     for (rules, expected) in [
         ("one_per_hots = true", "one_per_host"),
         ("require = { disk = \"fast ssd\" }", "is not a valid label value"),
@@ -260,7 +260,7 @@ fn wrong_placement_rules_are_shown_where_they_stand() {
 }
 
 #[test]
-fn what_is_no_toml_is_shown_where_it_breaks() {
+fn toml_syntax_error_includes_location() {
     let error = error_for("replicas = 2", "replicas = = 2");
     assert!(error.starts_with("holdfast.toml:11:12: this is not TOML: "), "{error}");
     check(
@@ -278,7 +278,7 @@ holdfast.toml:12:1: this key is given twice
 }
 
 #[test]
-fn names_and_hosts_are_checked_where_they_stand() {
+fn name_and_host_errors_include_location() {
     check(
         "app = \"shop\"",
         "app = \"Shop\"",
@@ -297,7 +297,7 @@ holdfast.toml:2:7: app: "Shop" is not a valid name: wants lower-case letters, di
 }
 
 #[test]
-fn an_empty_text_and_any_cut_of_the_good_one_get_an_answer() {
+fn empty_or_truncated_manifest_does_not_panic() {
     for end in 0..GOOD.len() {
         if let Err(error) = parse("m", &GOOD[..end]) {
             assert!(error.to_string().starts_with("m:"), "{end}: {error}");
@@ -314,7 +314,7 @@ fn a_layout_beside_the_manifest_becomes_absolute() {
 }
 
 #[test]
-fn files_that_cannot_be_a_manifest_get_a_clear_answer() {
+fn non_manifest_files_give_clear_errors() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("holdfast.toml");
     let of = |path: &Path| read(Some(path)).expect_err("no manifest").to_string();
@@ -329,7 +329,7 @@ fn files_that_cannot_be_a_manifest_get_a_clear_answer() {
 }
 
 #[test]
-fn a_unit_and_a_range_are_told_with_what_is_known() {
+fn errors_list_valid_units_and_ranges() {
     let error = error_for("memory = \"256Mi\"", "memory = \"64MB\"");
     assert!(
         error.contains("\"64MB\"") && error.contains("unit is not known; the units are B, Ki, Mi"),
@@ -348,7 +348,7 @@ fn a_unit_and_a_range_are_told_with_what_is_known() {
 }
 
 #[test]
-fn an_unknown_table_is_not_said_to_be_in_itself() {
+fn unknown_table_is_not_reported_as_its_own_parent() {
     let error = error_for("[processes.web]", "[procesess.web]");
     assert!(error.contains("unknown key `procesess`\n"), "{error}");
     let error = error_for("grace = \"10s\" }", "grace = \"10s\", health = 1 }");
@@ -356,7 +356,7 @@ fn an_unknown_table_is_not_said_to_be_in_itself() {
 }
 
 #[test]
-fn a_manifest_is_a_file_or_standard_input_and_nothing_that_waits() {
+fn accepts_only_regular_file_or_stdin() {
     let dir = tempfile::tempdir().expect("a directory");
     let error = read(Some(dir.path())).expect_err("a directory").to_string();
     assert!(error.contains("not a file") && error.contains("-f -"), "{error}");
@@ -369,7 +369,7 @@ fn a_manifest_is_a_file_or_standard_input_and_nothing_that_waits() {
 }
 
 #[test]
-fn an_image_that_no_server_could_read_is_refused_at_its_line() {
+fn rejects_unreadable_image_with_line_number() {
     let good = "registry.example/shop:1.4";
     let error = error_for(good, "Registry.Example/SHOP: 1.4");
     assert!(error.starts_with("holdfast.toml:5:7: image.ref: wants registry/name:tag"), "{error}");
@@ -399,14 +399,14 @@ size = "64Mi"
 "#;
 
 #[test]
-fn volumes_are_checked_each_at_its_place() {
+fn volume_errors_include_location() {
     let with = |from: &str, to: &str| {
         assert_eq!(VOLUMES.matches(from).count(), 1, "{from:?} is there once");
         parse("holdfast.toml", &format!("{GOOD}{}", VOLUMES.replacen(from, to, 1)))
     };
     let manifest =
         with("'db'\npath = \"/var/lib/db-wal", "'web'\npath = \"/var/lib/db").expect("another process");
-    assert!(!holdfast_types::manifest::first::fits(&manifest));
+    assert!(!holdfast_types::manifest::stored_v1::fits(&manifest));
     with("db-wal", "db2").expect("a path beside another");
     let wal = "\"/var/lib/db-wal\"";
     for (from, to, expected) in [

@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_somebody_else_has_said_makes_no_line_of_its_own_and_moves_no_cursor() {
+    fn untrusted_text_cannot_add_lines_or_move_cursor() {
         let text = "org x\n2026-11-22T10:00:00Z  executed\r\u{1b}[1A\u{9b}2K\u{202e}\u{2028}";
         let shown = plain(text);
         assert_eq!(shown, r"org x\n2026-11-22T10:00:00Z  executed\r\u{1b}[1A\u{9b}2K\u{202e}\u{2028}");

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_acts_on_a_terminal_is_shown_by_its_name() {
+    fn escapes_terminal_control_characters() {
         for (text, wanted) in [
             ("größer – ✓ 日本\tb\n", "größer – ✓ 日本\tb\n"),
             ("\u{1b}]52;c;aGk=\u{7}", r"\u{1b}]52;c;aGk=\u{7}"),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_pass_where_they_are_wanted_and_end_with_their_line() {
+    fn colours_pass_when_enabled_and_reset_at_line_end() {
         let pass = |text| shown(Colours::Keep, text);
         assert_eq!(pass("\u{1b}[1;31mred\u{1b}[0m \u{1b}[m\n"), "\u{1b}[1;31mred\u{1b}[0m \u{1b}[m\n");
         assert_eq!(pass("\u{1b}[38;2;1;2;3mon\noff"), "\u{1b}[38;2;1;2;3mon\u{1b}[0m\noff");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn text_in_pieces_is_shown_like_whole_text_and_little_is_buffer_back() {
+    fn chunked_text_matches_whole_text_with_bounded_buffer() {
         let long = format!("\u{1b}[{}", "1;".repeat(1 << 10));
         let text = ["\u{1b}[1;32mok\u{1b}[0m ✓\r\n\u{1b}]0;x\u{7}ä\r", &long, "\u{1b}[33m€\u{1b}"].concat();
         let bytes = [text.as_bytes(), b"\xf0\x9f", "日本".as_bytes(), b"\xe2\x82"].concat();

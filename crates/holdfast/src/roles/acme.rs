@@ -51,7 +51,7 @@ impl AcmeArgs {
         }
         let unusable = |what| Failure::usage(what, "holdfast server --help describes the --acme-… options");
         let key = self.acme_eab_key_file.map(|file| {
-            let read = files::read_text(&file, limits::KEY_PEM as u64);
+            let read = files::read_text(&file, limits::KEY_PEM_BYTES as u64);
             read.map_err(|error| unusable(format!("--acme-eab-key-file {}: {error}", file.display())))
         });
         let config = Config {

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_start_that_fails_is_told_once_and_tried_again_later() {
+    async fn failed_start_is_reported_once_and_retried() {
         let failure = Supervised::start(impossible(), FirstStart::Required).expect_err("a mistake");
         assert_eq!(failure.exit, 1);
         assert!(failure.text().contains("the edge cannot be started"), "{}", failure.text());

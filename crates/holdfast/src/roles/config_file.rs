@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gives_what_nobody_said() {
+    fn config_file_supplies_unset_flags() {
         let args = server("data-dir = \"/var/lib/hf\"\nlisten = \"127.0.0.1:1\"\n", &[]).expect("good");
         assert_eq!(args.common.data_dir, Path::new("/var/lib/hf"));
         assert_eq!(args.listen.port(), 1);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_in_a_file_has_its_place() {
+    fn config_errors_include_location() {
         let error = |text: &str| {
             let failure = server(text, &[]).expect_err("refused");
             assert_eq!(failure.exit, 2);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn other_commands_and_broken_lines_stay_as_they_are() {
+    fn other_commands_and_invalid_args_pass_unchanged() {
         for words in [&["holdfast", "ps"][..], &["holdfast", "server", "--nonsense"], &["holdfast"]] {
             assert_eq!(extend(line(words)).expect("nothing to do"), line(words));
         }

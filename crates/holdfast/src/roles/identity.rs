@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_reads_back_and_a_damaged_one_says_what_to_do() {
+    fn identity_round_trips_and_corruption_suggests_fix() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("node.toml");
         assert_eq!(Identity::load(&path).expect("none"), None);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn each_server_that_was_named_is_known_by_the_fingerprint_of_the_secret() {
+    fn pins_listed_servers_to_join_token_fingerprint() {
         let (own, other) = (format!("sha256={}", "ab".repeat(32)), format!("sha256={}", "cd".repeat(32)));
         let named = format!("https://10.0.0.1:7070, https://10.0.0.2:7070#{other},http://127.0.0.1:7070");
         let (secret, servers) = pinned_servers(&format!("hf_secret.{own}"), &named);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_the_other_servers_are_is_there_at_the_next_start() {
+    async fn server_addresses_persist_across_restart() {
         let dir = tempfile::tempdir().expect("a directory");
         let (first, other) = (identity().client(dir.path()).expect("a client"), "http://127.0.0.1:7170");
         assert!(first.learned().borrow().is_empty());

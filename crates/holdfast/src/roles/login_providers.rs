@@ -18,7 +18,7 @@ use std::{
 };
 
 /// The largest file that names them.
-const PROVIDERS_FILE: u64 = 64 << 10;
+const PROVIDERS_FILE_BYTES: u64 = 64 << 10;
 /// Permissions of other users, which a file with a secret must not have.
 const OTHERS: u32 = 0o077;
 
@@ -47,7 +47,7 @@ struct ProviderEntry {
 pub fn load(path: &Path, listen: SocketAddr) -> Result<Settings, Failure> {
     let failed =
         |why: String| Failure::usage(format!("{}: {why}", path.display()), "docs/login.md shows such a file");
-    let text = files::read_text(path, PROVIDERS_FILE).map_err(|error| failed(error.to_string()))?;
+    let text = files::read_text(path, PROVIDERS_FILE_BYTES).map_err(|error| failed(error.to_string()))?;
     let file: ProvidersFile =
         toml::from_str(&text).map_err(|error| failed(error.to_string().trim_end().to_owned()))?;
     let dir = path.parent().unwrap_or(Path::new("."));
@@ -76,7 +76,7 @@ fn secret(path: &Path) -> Result<Secret, Failure> {
     if mode & OTHERS != 0 {
         return Err(failed("other users can read this file, and it holds a secret".to_owned()));
     }
-    let text = files::read_text(path, PROVIDERS_FILE).map_err(|error| failed(error.to_string()))?;
+    let text = files::read_text(path, PROVIDERS_FILE_BYTES).map_err(|error| failed(error.to_string()))?;
     Ok(Secret::from_text(text.trim()))
 }
 
@@ -110,7 +110,7 @@ client_secret_file = "corp.secret"
     }
 
     #[test]
-    fn a_file_names_providers_and_where_their_secrets_lie() {
+    fn parses_providers_and_secret_paths() {
         let settings = loaded(FILE, 0o600).expect("good");
         assert_eq!(settings.providers[0].client_secret.reveal(), "s3cret");
         assert_eq!(settings.providers[0].title, "Example Corp");
@@ -119,7 +119,7 @@ client_secret_file = "corp.secret"
     }
 
     #[test]
-    fn what_is_wrong_in_it_is_told() {
+    fn reports_invalid_provider_config() {
         let error = |text: &str, mode| {
             let failure = loaded(text, mode).expect_err("refused");
             assert_eq!(failure.exit, 2);
@@ -133,7 +133,7 @@ client_secret_file = "corp.secret"
     }
 
     #[test]
-    fn browsers_come_back_over_tls_where_the_server_speaks_it() {
+    fn redirect_url_uses_https_when_server_has_tls() {
         let plain = FILE.replace("https://holdfast.example", "http://127.0.0.1:7070");
         assert!(loaded(&plain, 0o600).is_ok());
         let failure = loaded_at(&plain, 0o600, "0.0.0.0:7070").expect_err("it would never come back");

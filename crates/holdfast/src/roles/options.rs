@@ -22,9 +22,9 @@ use std::{
 /// The default number of backups to keep.
 const BACKUPS_KEPT: usize = 14;
 /// The default interval of log archiving.
-const ARCHIVE_EVERY: DurationMs = DurationMs::from_secs(10);
+const ARCHIVE_INTERVAL: DurationMs = DurationMs::from_secs(10);
 /// The default interval of restore drills.
-const DRILL_EVERY: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
+const DRILL_INTERVAL: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 /// The shortest lease that can be set: one renewal may fail.
 const NODE_LEASE_MIN: DurationMs = DurationMs::from_secs(5);
 /// The longest lease that can be set.
@@ -81,7 +81,7 @@ pub struct ControlPlaneArgs {
     #[arg(help_heading = "Egress options")]
     pub webhook_allow: Vec<Network>,
     /// The delay before a failed webhook delivery is retried; it doubles each time, up to 300 times as long
-    #[arg(long, value_name = "DURATION", default_value_t = limits::WEBHOOK_AGAIN)]
+    #[arg(long, value_name = "DURATION", default_value_t = limits::WEBHOOK_BACKOFF_MIN)]
     #[arg(help_heading = "Egress options")]
     pub webhook_again: DurationMs,
     #[command(flatten)]
@@ -156,16 +156,16 @@ pub struct BackupsArgs {
     #[arg(long, env = "HOLDFAST_BACKUP_KEY_COMMAND", value_name = "COMMAND", requires = "backup_to")]
     pub backup_key_command: Option<String>,
     /// The interval between full backups
-    #[arg(long, value_name = "DURATION", default_value_t = limits::BACKUP_EVERY)]
+    #[arg(long, value_name = "DURATION", default_value_t = limits::BACKUP_INTERVAL)]
     pub backup_every: DurationMs,
     /// The number of backups to keep
     #[arg(long, value_name = "N", default_value_t = NonZeroUsize::new(BACKUPS_KEPT).expect("more than 0"))]
     pub backup_keep: NonZeroUsize,
     /// How often new log entries are archived, or off
-    #[arg(long, value_name = "DURATION", default_value_t = Interval(Some(ARCHIVE_EVERY)))]
+    #[arg(long, value_name = "DURATION", default_value_t = Interval(Some(ARCHIVE_INTERVAL)))]
     pub backup_archive: Interval,
     /// How often the last backup is restored as a test, or off
-    #[arg(long, value_name = "DURATION", default_value_t = Interval(Some(DRILL_EVERY)))]
+    #[arg(long, value_name = "DURATION", default_value_t = Interval(Some(DRILL_INTERVAL)))]
     pub backup_drill: Interval,
     /// The directory for test restores [default: drill/ in the data directory]
     #[arg(long, value_name = "DIR")]
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_a_place_and_a_time_that_is_none_are_refused() {
+    fn rejects_key_without_destination_and_invalid_interval() {
         let error = server("--backup-key-file key").expect_err("no place");
         assert!(error.contains("--backup-to"), "{error}");
         let error = server("--backup-to x --backup-drill never").expect_err("no time");

@@ -46,7 +46,7 @@ pub async fn report_outside(client: Arc<NodeClient>) {
         if let Err(error) = client.overlay_report(&report).await {
             tracing::debug!(%error, "the state of the overlay was not reported");
         }
-        tokio::time::sleep(limits::OVERLAY_CHECK.into()).await;
+        tokio::time::sleep(limits::OVERLAY_CHECK_INTERVAL.into()).await;
     }
 }
 

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_context_follows_the_server_that_its_token_is_of_and_no_other() {
+    fn updates_context_url_only_for_own_token() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("context.toml");
         let (there, is_ours) = ("https://10.0.0.1:7070#sha256=ab", |token: &str| token == "hf_ours");

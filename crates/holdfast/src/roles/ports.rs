@@ -58,7 +58,7 @@ mod tests {
     use std::net::TcpStream;
 
     #[test]
-    fn a_port_is_its_listeners_alone() {
+    fn detects_port_in_use_and_its_owning_process() {
         let own = std::process::id();
         for any in ["127.0.0.1:0", "[::1]:0"] {
             // A machine need not have both families.

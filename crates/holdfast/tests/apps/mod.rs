@@ -116,8 +116,8 @@ fn runs_as_the_guide_says(app: &str, then: fn(&Platform, &Path) -> Outcome) {
         Platform::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path()).expect("a platform");
     platform.start().expect("it starts");
     if let Err(why) = try_out(&platform, recipe, &dir.path().join("images")) {
-        let said = platform.cli(&["logs", "--app", app, "--previous"]).map(|said| said.stdout);
-        panic!("{why}\nIts output:\n{}", said.unwrap_or_default());
+        let output = platform.cli(&["logs", "--app", app, "--previous"]).map(|output| output.stdout);
+        panic!("{why}\nIts output:\n{}", output.unwrap_or_default());
     }
     then(&platform, &dir.path().join("images")).unwrap_or_else(|why| panic!("{why}"));
     platform.stop().expect("it stops");

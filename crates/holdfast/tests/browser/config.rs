@@ -3,19 +3,19 @@
 
 use crate::browser::{
     driver::{At, Browser},
-    reading::{accessible, made, picture},
+    navigation::{accessible, made, picture},
 };
 use holdfast_testkit::Platform;
 use std::{io::Write as _, path::Path, process::Stdio};
 
 const PASSWORD: &str = "correct horse battery";
 
-pub struct Scene {
+pub struct ConfigConsole {
     pub platform: Platform,
     _dir: tempfile::TempDir,
 }
 
-impl Scene {
+impl ConfigConsole {
     pub fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-web-").tempdir().expect("a directory");
         let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
@@ -53,27 +53,27 @@ impl Scene {
 }
 
 /// Two namespaces with values of several kinds; what is changed in `shop/prod` is reviewed by ann or bob.
-fn filled(scene: &Scene) {
-    scene.line("config namespaces create shop --direct yes --description Everywhere");
+fn filled(console: &ConfigConsole) {
+    console.line("config namespaces create shop --direct yes --description Everywhere");
     let values = ["db/pool=10", "log/level=info", "limits={\"upload\":\"10Mi\",\"burst\":20}"];
     let about = ["--note", "the first values", "--description", "what every shop has"];
-    scene.says(&[&["config", "set", "shop"], values.as_slice(), &about].concat(), "");
-    scene.line("config namespaces create shop/prod --direct yes");
+    console.says(&[&["config", "set", "shop"], values.as_slice(), &about].concat(), "");
+    console.line("config namespaces create shop/prod --direct yes");
     let motd = "Open from nine to five.\nClosed on Sundays.\nOrders by mail.\n";
-    scene.says(
+    console.says(
         &["config", "set", "shop/prod", "db/pool=20", "--from-file", "motd=-", "--note", "two machines"],
         motd,
     );
     let review = "--direct no --approvals 1 --four-eyes yes --reviewer ann --reviewer bob";
-    scene.line(&format!("config namespaces set shop/prod {review}"));
+    console.line(&format!("config namespaces set shop/prod {review}"));
 }
 
 #[test]
-fn two_members_take_a_change_to_its_release_and_another_reads_its_history() {
-    let scene = Scene::new();
-    let (ann, bob) = (scene.member("ann"), scene.member("bob"));
-    filled(&scene);
-    let url = scene.platform.url();
+fn two_users_release_change_and_third_reads_history() {
+    let console = ConfigConsole::new();
+    let (ann, bob) = (console.member("ann"), console.member("bob"));
+    filled(&console);
+    let url = console.platform.url();
     ann.go(&format!("{url}/config/shop%2Fprod/rules"));
     ann.reads("Approvals of a change");
     ann.unfold("set-rules");
@@ -88,7 +88,7 @@ fn two_members_take_a_change_to_its_release_and_another_reads_its_history() {
     bob.reads("Open from nine to six.");
     bob.reads("release 2");
     let reader = Browser::start(&At::here());
-    reader.log_in(&url, &made(&scene.platform, "reader", "viewer", "1h"));
+    reader.log_in(&url, &made(&console.platform, "reader", "viewer", "1h"));
     reads(&reader, &url);
 }
 
@@ -150,8 +150,8 @@ fn approves(bob: &Browser, url: &str) {
     bob.reads("Waiting for your approval");
     accessible(bob, "changes");
     bob.click("#mine a[href^=\"/changes/\"]");
-    for said in ["Base", "Current", "Proposed", "- Open from nine to five.", "+ Open from nine to six."] {
-        bob.reads(said);
+    for expected in ["Base", "Current", "Proposed", "- Open from nine to five.", "+ Open from nine to six."] {
+        bob.reads(expected);
     }
     for scheme in ["light", "dark"] {
         bob.likes(scheme);
@@ -182,8 +182,9 @@ fn reads(reader: &Browser, url: &str) {
     let prefix = reader.script("return localStorage.prefix");
     reader.without_script(true);
     reader.go(&format!("{url}{}/config/shop%2Fprod/values/motd", prefix.as_str().expect("a session")));
-    for said in ["Open from nine to six.", "- Open from nine to five.", "+ Open from nine to six.", "ann"] {
-        reader.reads(said);
+    for expected in ["Open from nine to six.", "- Open from nine to five.", "+ Open from nine to six.", "ann"]
+    {
+        reader.reads(expected);
     }
     assert!(!reader.has("form[action*=\"/do/\"]"), "a viewer changes nothing");
     reader.without_script(false);
@@ -197,26 +198,26 @@ fn reads(reader: &Browser, url: &str) {
 }
 
 #[test]
-fn a_release_goes_out_in_stages_and_is_taken_back_from_its_page() {
-    let scene = Scene::new();
-    let ann = scene.member("ann");
-    scene.line("config namespaces create shop --direct yes");
-    scene.line("config set shop db/pool=10 --note before");
-    scene.line("config rollout stages shop web-1;50%:10m;100%:1h");
-    let url = scene.platform.url();
+fn staged_release_rolls_out_and_is_reverted_from_page() {
+    let console = ConfigConsole::new();
+    let ann = console.member("ann");
+    console.line("config namespaces create shop --direct yes");
+    console.line("config set shop db/pool=10 --note before");
+    console.line("config rollout stages shop web-1;50%:10m;100%:1h");
+    let url = console.platform.url();
     ann.go(&format!("{url}/config/shop/rollout"));
     ann.reads("No rollout in progress");
-    scene.line("config set shop db/pool=20 --note more");
+    console.line("config set shop db/pool=20 --note more");
     ann.reads("1 of 3");
     for (client, release, trouble) in [("web-1", 2, "null"), ("web-2", 1, "\"orders fail\"")] {
-        let said = ann.script_async(&format!(
+        let status = ann.script_async(&format!(
             "const done = arguments[0]; const csrf = localStorage.prefix.slice(3);
              const body = {{ client: '{client}', event: 1, release: {release}, trouble: {trouble} }};
              fetch('/v1/orgs/main/config/shop/clients', {{ method: 'POST', body: JSON.stringify(body),
                  headers: {{ 'content-type': 'application/json', 'holdfast-csrf': csrf }} }})
                  .then(async (answer) => done(answer.ok || await answer.text()), (error) => done(String(error)))"
         ));
-        assert_eq!(said, true, "{client}");
+        assert_eq!(status, true, "{client}");
     }
     ann.reads("orders fail");
     accessible(&ann, "who has which release");

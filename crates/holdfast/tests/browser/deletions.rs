@@ -3,7 +3,7 @@
 
 use crate::browser::{
     driver::{At, Browser},
-    reading::{accessible, owner, picture},
+    navigation::{accessible, owner, picture},
 };
 use holdfast_testkit::{
     Authority, Cli, Manifest, Platform, free_ports,
@@ -20,13 +20,13 @@ use std::{
 const SOON: Duration = Duration::from_secs(30);
 
 /// A server with environments of one app. Nothing runs them: what is declared and routed is enough to lose.
-struct Scene {
+struct DeletionFixture {
     platform: Platform,
     layout: PathBuf,
     dir: tempfile::TempDir,
 }
 
-impl Scene {
+impl DeletionFixture {
     fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-web-").tempdir().expect("a directory");
         let authority = Authority::new().expect("an authority");
@@ -56,9 +56,9 @@ impl Scene {
     }
 
     fn is_there(&self, env: &str) -> bool {
-        let said = self.cli(&["status", "--app", "demo", "--env", env]);
-        assert!([0, 4].contains(&said.code), "{said:?}");
-        said.code == 0
+        let output = self.cli(&["status", "--app", "demo", "--env", env]);
+        assert!([0, 4].contains(&output.code), "{output:?}");
+        output.code == 0
     }
 
     /// How many deletions of environments the log has.
@@ -86,34 +86,34 @@ impl Scene {
 
     /// What the log says of a request.
     fn verdict(&self, id: &str) -> String {
-        let said = self.cli(&["requests", "show", id, "--json"]);
-        let first = said.stdout.lines().next().unwrap_or_default().to_owned();
+        let output = self.cli(&["requests", "show", id, "--json"]);
+        let first = output.stdout.lines().next().unwrap_or_default().to_owned();
         let state: Value =
-            serde_json::from_str(&said.stdout).unwrap_or_else(|error| panic!("{error}: {first}"));
+            serde_json::from_str(&output.stdout).unwrap_or_else(|error| panic!("{error}: {first}"));
         state["state"].as_str().expect("a verdict").to_owned()
     }
 }
 
 #[test]
-fn a_deletion_is_confirmed_by_name_goes_stale_and_is_abandoned_at_each_step() {
-    let mut scene = Scene::new();
+fn deletion_confirms_by_name_goes_stale_and_can_be_cancelled() {
+    let mut fixture = DeletionFixture::new();
     for env in ["prod", "beta", "left", "one", "two", "three"] {
-        scene.declare(env);
+        fixture.declare(env);
     }
-    let browser = scene.browser();
-    confirmed(&scene, &browser);
-    stale(&scene, &browser);
-    left(&scene, browser);
+    let browser = fixture.browser();
+    confirmed(&fixture, &browser);
+    stale(&fixture, &browser);
+    left(&fixture, browser);
     for (env, closes) in [("one", Closes::Sent), ("two", Closes::Answered), ("three", Closes::Killed)] {
-        closed(&scene, env, closes);
+        closed(&fixture, env, closes);
     }
-    whole(&scene, &scene.browser());
-    scene.platform.stop().expect("an orderly end");
+    whole(&fixture, &fixture.browser());
+    fixture.platform.stop().expect("an orderly end");
 }
 
 /// Explained, with the command that does the same; not done with another name; done with its own.
-fn confirmed(scene: &Scene, browser: &Browser) {
-    let first = scene.explain(browser, "prod");
+fn confirmed(fixture: &DeletionFixture, browser: &Browser) {
+    let first = fixture.explain(browser, "prod");
     for text in ["prod.example", "2 of web", "demo/prod", "holdfast envs delete prod"] {
         browser.reads(text);
     }
@@ -124,40 +124,43 @@ fn confirmed(scene: &Scene, browser: &Browser) {
     browser.reads("Delete an environment: not executed");
     browser.reads("type demo/prod to confirm");
     accessible(browser, "a deletion that was not confirmed");
-    assert!(scene.is_there("prod") && scene.verdict(&first) == "not_seen");
+    assert!(fixture.is_there("prod") && fixture.verdict(&first) == "not_seen");
     browser.send("delete-env");
     browser.reads("Nothing has been done yet.");
     browser.type_in("#typed", "demo/prod");
     browser.send("delete-env");
     browser.reads("Delete an environment: executed");
     accessible(browser, "a deletion that was executed");
-    assert!(!scene.is_there("prod"));
-    assert_eq!(scene.deletions(), 1);
+    assert!(!fixture.is_there("prod"));
+    assert_eq!(fixture.deletions(), 1);
 }
 
 /// A concurrent change is reported, and nothing is executed.
-fn stale(scene: &Scene, browser: &Browser) {
-    let request = scene.explain(browser, "beta");
-    scene.cli(&["scale", "web=3", "--app", "demo", "--env", "beta", "--no-wait"]).executed().expect("scaled");
+fn stale(fixture: &DeletionFixture, browser: &Browser) {
+    let request = fixture.explain(browser, "beta");
+    fixture
+        .cli(&["scale", "web=3", "--app", "demo", "--env", "beta", "--no-wait"])
+        .executed()
+        .expect("scaled");
     browser.type_in("#typed", "demo/beta");
     browser.send("delete-env");
     browser.reads("What was shown has changed");
     browser.reads("instances of web was 2 and is 3");
     browser.reads("not executed");
     accessible(browser, "a deletion that went stale");
-    assert!(scene.is_there("beta") && scene.verdict(&request) == "not_seen");
-    assert_eq!(scene.deletions(), 1);
+    assert!(fixture.is_there("beta") && fixture.verdict(&request) == "not_seen");
+    assert_eq!(fixture.deletions(), 1);
 }
 
 /// Closed with the explanation on the page: never seen, and it never will be.
-fn left(scene: &Scene, browser: Browser) {
-    let request = scene.explain(&browser, "left");
+fn left(fixture: &DeletionFixture, browser: Browser) {
+    let request = fixture.explain(&browser, "left");
     browser.type_in("#typed", "demo/left");
     drop(browser);
-    assert_eq!(scene.verdict(&request), "not_seen");
-    assert_eq!(scene.cli(&["requests", "void", &request]).code, 0);
-    assert!(scene.is_there("left"));
-    assert_eq!(scene.deletions(), 1);
+    assert_eq!(fixture.verdict(&request), "not_seen");
+    assert_eq!(fixture.cli(&["requests", "void", &request]).code, 0);
+    assert!(fixture.is_there("left"));
+    assert_eq!(fixture.deletions(), 1);
 }
 
 /// How a browser ends after its person has confirmed.
@@ -172,9 +175,9 @@ enum Closes {
 }
 
 /// The tab is closed after the confirmation reached the server: the act is still executed once.
-fn closed(scene: &Scene, env: &str, closes: Closes) {
-    let (before, browser) = (scene.deletions(), scene.browser());
-    let request = scene.explain(&browser, env);
+fn closed(fixture: &DeletionFixture, env: &str, closes: Closes) {
+    let (before, browser) = (fixture.deletions(), fixture.browser());
+    let request = fixture.explain(&browser, env);
     browser.type_in("#typed", &format!("demo/{env}"));
     if closes == Closes::Answered {
         browser.send("delete-env");
@@ -182,29 +185,29 @@ fn closed(scene: &Scene, env: &str, closes: Closes) {
         drop(browser);
     } else {
         // The server stands still with the confirmation in its hands until the browser is gone.
-        scene.platform.stop_server_at("act.judged").expect("told");
+        fixture.platform.stop_server_at("act.judged").expect("told");
         // Deferred: the driver waits for requests that a script starts directly, and this one gets no response now.
         browser.script(
             "const form = document.querySelector('form[action$=\"/do/delete-env\"]'); \
              setTimeout(() => form.requestSubmit(), 200)",
         );
-        scene.platform.server_stopped().expect("the form has left");
+        fixture.platform.server_stopped().expect("the form has left");
         match closes {
             Closes::Killed => browser.kill(),
             _ => drop(browser),
         }
-        scene.platform.server_goes_on().expect("it runs");
+        fixture.platform.server_goes_on().expect("it runs");
     }
     // What was confirmed runs to its end.
-    wait_for("the deletion", SOON, || (scene.verdict(&request) == "executed").then_some(()))
-        .unwrap_or_else(|error| panic!("{error}: {env}, {closes:?}: {}", scene.verdict(&request)));
-    assert!(!scene.is_there(env) && scene.deletions() == before + 1, "{env}");
-    assert_eq!(scene.cli(&["requests", "void", &request, "--json"]).code, 5, "too late: {env}");
+    wait_for("the deletion", SOON, || (fixture.verdict(&request) == "executed").then_some(()))
+        .unwrap_or_else(|error| panic!("{error}: {env}, {closes:?}: {}", fixture.verdict(&request)));
+    assert!(!fixture.is_there(env) && fixture.deletions() == before + 1, "{env}");
+    assert_eq!(fixture.cli(&["requests", "void", &request, "--json"]).code, 5, "too late: {env}");
 }
 
 /// An app is deleted with what is left of it; one that is empty needs no name.
-fn whole(scene: &Scene, browser: &Browser) {
-    browser.go(&format!("{}/apps", scene.platform.url()));
+fn whole(fixture: &DeletionFixture, browser: &Browser) {
+    browser.go(&format!("{}/apps", fixture.platform.url()));
     browser.unfold("delete-app");
     browser.choose("#delete-app-app", "demo");
     browser.type_in("#delete-app-reason", "all of it");
@@ -214,7 +217,7 @@ fn whole(scene: &Scene, browser: &Browser) {
     browser.type_in("#typed", "demo");
     browser.send("delete-app");
     browser.reads("Delete an app: executed");
-    browser.go(&format!("{}/apps", scene.platform.url()));
+    browser.go(&format!("{}/apps", fixture.platform.url()));
     browser.reads("no apps yet");
     accessible(browser, "no apps");
 }

@@ -2,7 +2,7 @@
 
 use crate::browser::{
     driver::{At, Browser, SOON},
-    reading::{accessible, owner, picture},
+    navigation::{accessible, owner, picture},
 };
 use holdfast_testkit::{
     Authority, Manifest, Platform,

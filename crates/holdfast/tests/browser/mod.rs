@@ -6,12 +6,12 @@
 
 pub mod driver;
 
+mod change_workflow;
 mod config;
 mod deletions;
 mod deploys;
+mod navigation;
+mod oidc_login;
 mod promotion;
-mod provider;
-mod reading;
 mod same_host;
-mod steps;
 mod tls;

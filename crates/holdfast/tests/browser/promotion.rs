@@ -3,7 +3,7 @@
 
 use crate::browser::{
     driver::{At, Browser, SOON},
-    reading::{accessible, picture},
+    navigation::{accessible, picture},
 };
 use holdfast_testkit::cluster::{Cluster, NAMES};
 use holdfast_testkit::wait_for;
@@ -34,7 +34,7 @@ fn explain(browser: &Browser, act: &str, member: &str, reason: &str) {
 }
 
 #[test]
-fn a_promotion_is_explained_abandoned_confirmed_and_what_it_makes_stale_is_refused() {
+fn promotion_explain_cancel_confirm_and_stale_rejection() {
     let mut cluster = Cluster::operated();
     let before = epoch(&cluster, 1);
     let browser = Browser::start(&beside(&cluster, 1));

@@ -3,7 +3,7 @@
 
 use crate::browser::{
     driver::{At, Browser, SOON},
-    reading::{made, owner},
+    navigation::{made, owner},
 };
 use holdfast_testkit::{Authority, Cli, Platform, Programs, Role, wait_for};
 use std::{fs, path::Path, process::Command};
@@ -132,7 +132,7 @@ impl Fixture {
 }
 
 #[test]
-fn an_app_on_the_host_of_the_console_gains_nothing() {
+fn app_on_console_host_gains_no_access() {
     let mut fixture = Fixture::new();
     let (edge, tcp) = (fixture.platform.tls_port(), fixture.platform.tcp_port());
     let flags = [

@@ -18,13 +18,13 @@ fn holdfast(dir: &Path, words: &[&str]) -> Command {
 fn key_of(certificate: &Path) -> String {
     let script = "openssl x509 -in \"$0\" -noout -pubkey | openssl pkey -pubin -outform der | \
                   openssl dgst -sha256 -binary | openssl base64";
-    let said = Command::new("sh").args(["-c", script]).arg(certificate).output().expect("a shell");
-    assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
-    String::from_utf8_lossy(&said.stdout).trim().to_owned()
+    let output = Command::new("sh").args(["-c", script]).arg(certificate).output().expect("a shell");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 #[test]
-fn the_page_over_tls_keeps_its_cookie_to_tls() {
+fn cookie_is_secure_over_tls() {
     let dir = tempfile::Builder::new().prefix("holdfast-web-").tempdir().expect("a directory");
     let [port] = free_ports().expect("a port");
     let listen = format!("0.0.0.0:{port}");
@@ -32,7 +32,7 @@ fn the_page_over_tls_keeps_its_cookie_to_tls() {
     let _server = Process::start(dir.path(), "server", &mut command).expect("a server");
     let ready = || {
         let mut command = holdfast(dir.path(), &["wait", "ready", "--timeout", "1s"]);
-        command.output().ok().filter(|said| said.status.success()).map(drop)
+        command.output().ok().filter(|output| output.status.success()).map(drop)
     };
     wait_for("the server", SOON, ready).expect("ready");
     let saved = std::fs::read_to_string(dir.path().join("context.toml")).expect("saved");

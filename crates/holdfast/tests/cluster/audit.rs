@@ -1,9 +1,9 @@
 //! The audit log of three members: each attempt is recorded once, whichever member is killed, and tampering is
 //! detected.
 
-use crate::cluster::disk::Disk;
+use crate::cluster::faulty_disk::Disk;
 use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
-use holdfast_testkit::cluster::wire::{Answer, Call, Lost};
+use holdfast_testkit::cluster::http_client::{Answer, Call, Lost};
 use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
 use holdfast_testkit::wait_for;
 use holdfast_types::RequestId;
@@ -62,7 +62,8 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     assert!((400..500).contains(&answer.status), "{answer:?}");
     let headers = [("idempotency-key", denied.as_str()), ("authorization", "Bearer hf_guessed")];
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&token()) };
-    let answer = holdfast_testkit::cluster::wire::call(cluster.host(2), &call, ANSWER).expect("an answer");
+    let answer =
+        holdfast_testkit::cluster::http_client::call(cluster.host(2), &call, ANSWER).expect("an answer");
     assert_eq!(answer.status, 401, "{answer:?}");
 
     // Explained at member 2, which shuts down cleanly before the confirmation.
@@ -93,7 +94,7 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
 }
 
 #[test]
-fn the_audit_shows_every_attempt_once_whichever_member_was_killed() {
+fn audit_lists_each_attempt_once_after_any_member_is_killed() {
     let mut cluster = Cluster::of_three();
     let attempts = attempts(&mut cluster);
     let once = |cluster: &Cluster, at: usize| {
@@ -161,14 +162,14 @@ fn a_cut_line_and_a_flipped_byte_are_found(cluster: &mut Cluster) {
     let mut bytes = std::fs::read(&path).expect("a journal");
     let last = bytes[..bytes.len() - 1].iter().rposition(|byte| *byte == b'\n').expect("a line");
     std::fs::write(&path, &bytes[..=last]).expect("written");
-    let said = offline(cluster);
-    assert!(said.code == 1 && said.stdout.contains("missing: line"), "{said:?}");
+    let output = offline(cluster);
+    assert!(output.code == 1 && output.stdout.contains("missing: line"), "{output:?}");
     let second = bytes.iter().position(|byte| *byte == b'\n').expect("a line") + 40;
     bytes[second] ^= 1;
     std::fs::write(&path, bytes).expect("written");
-    let said = offline(cluster);
-    assert_eq!(said.code, 1, "{said:?}");
-    assert!(said.stdout.contains("DIFFERS") && said.stdout.contains("at entry 2"), "{said:?}");
+    let output = offline(cluster);
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.stdout.contains("DIFFERS") && output.stdout.contains("at entry 2"), "{output:?}");
 }
 
 /// The head of a journal as the commands of `docs/audit.md` compute it.
@@ -183,7 +184,7 @@ fn by_hand(data: &std::path::Path) -> String {
 }
 
 #[test]
-fn a_full_disk_refuses_guarded_acts_and_readiness_says_so() {
+fn full_disk_rejects_guarded_actions_and_shows_in_readiness() {
     let disk = Disk::new(24);
     let mut cluster = Cluster::machines(1);
     cluster.keep_in(0, disk.data());

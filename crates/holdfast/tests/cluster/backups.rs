@@ -39,7 +39,7 @@ fn until(cluster: &Cluster, at: usize, what: &str, is: impl Fn(&Value) -> bool) 
 }
 
 #[test]
-fn fm_b_whoever_leads_next_goes_on_with_the_backups() {
+fn fm_b_new_leader_continues_backups() {
     let mut cluster = backed_up(&["--backup-every", "2s", "--backup-drill", "3s", "--backup-keep", "3"]);
     let leader = cluster.leader_among(&ALL);
     let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
@@ -78,7 +78,7 @@ fn fm_b_whoever_leads_next_goes_on_with_the_backups() {
 }
 
 #[test]
-fn fm_b_all_members_are_lost_and_what_was_archived_is_not() {
+fn fm_b_archived_data_survives_loss_of_all_members() {
     let mut cluster = backed_up(&["--backup-every", "1h", "--backup-drill", "off"]);
     let leader = cluster.leader_among(&ALL);
     until(&cluster, leader, "the first backup", |found| found["last"]["event"].is_u64());

@@ -22,12 +22,12 @@ fn at(event: &Value) -> Timestamp {
 /// Nothing is dated ahead of the clock that is right.
 fn none_is_ahead(events: &[Value]) {
     let now = SystemClock.now();
-    let ahead: Vec<_> = events.iter().filter(|event| at(event) > now.plus(limits::CLOCK_OFF)).collect();
+    let ahead: Vec<_> = events.iter().filter(|event| at(event) > now.plus(limits::CLOCK_SKEW_MAX)).collect();
     assert!(ahead.is_empty(), "{now}: {ahead:?}");
 }
 
 #[test]
-fn fm_t1_a_leader_whose_clock_jumps_two_days_ahead_moves_nothing_but_the_lead() {
+fn fm_t1_leader_clock_jump_only_moves_leadership() {
     let mut cluster = Cluster::machines(3);
     ALL.iter().for_each(|at| cluster.set_clock(*at, "+0"));
     cluster.found(&[]);
@@ -69,7 +69,7 @@ fn fm_t1_a_leader_whose_clock_jumps_two_days_ahead_moves_nothing_but_the_lead() 
 }
 
 #[test]
-fn fm_t2_a_log_from_two_hours_ahead_goes_on_and_is_corrected() {
+fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     let mut cluster = Cluster::machines(1);
     cluster.set_clock(0, "+2h");
     cluster.found(&[]);
@@ -84,8 +84,8 @@ fn fm_t2_a_log_from_two_hours_ahead_goes_on_and_is_corrected() {
     let reason = ready["reason"].as_str().unwrap_or_default();
     assert!(reason.starts_with("the log's time is 2h ahead of the clocks"), "{ready}");
     // Not within some minutes of the machine's boot, which may have been just now.
-    let patience = SOON + Duration::from(holdfast_rt::CLOCK_BOOT);
-    let corrected = wait_for("the correction", patience, || {
+    let timeout = SOON + Duration::from(holdfast_rt::CLOCK_BOOT_GRACE_PERIOD);
+    let corrected = wait_for("the correction", timeout, || {
         cluster.events(0).into_iter().find(|event| event["kind"] == "clock.corrected")
     });
     none_is_ahead(&[corrected.expect("the clock is steady")]);

@@ -8,13 +8,13 @@ use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
 use holdfast_testkit::{Cli, wait_for};
 
 /// That it was refused, and said so.
-fn refused(said: &Cli, words: &[&str]) {
-    assert!([1, 5].contains(&said.code), "{said:?}");
-    words.iter().for_each(|word| assert!(said.stderr.contains(word), "{word:?} is not said: {said:?}"));
+fn refused(output: &Cli, words: &[&str]) {
+    assert!([1, 5].contains(&output.code), "{output:?}");
+    words.iter().for_each(|word| assert!(output.stderr.contains(word), "{word:?} is not said: {output:?}"));
 }
 
 #[test]
-fn fm_cfg8_whoever_cannot_join_is_told_what_differs() {
+fn fm_cfg8_rejected_join_reports_mismatch() {
     let mut cluster = Cluster::of(Made { members: 2, spare: 2, ..Made::default() });
     let review = Review::begin(&cluster, 0, "shop");
     let secret = cluster.secret(0);
@@ -49,7 +49,7 @@ fn fm_cfg8_whoever_cannot_join_is_told_what_differs() {
 }
 
 #[test]
-fn fm_cfg8_a_member_of_another_cluster_is_refused_by_what_differs() {
+fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
     let mut cluster = Cluster::machines(3);
     cluster.found(&[]);
     let own = cluster.secret(0);
@@ -103,7 +103,7 @@ fn fm_cfg8_a_member_of_another_cluster_is_refused_by_what_differs() {
 }
 
 #[test]
-fn a_removed_member_and_one_that_forgot_are_refused_by_name() {
+fn rejects_removed_member_and_member_with_stale_disk() {
     let mut cluster = Cluster::of(Made { members: 3, spare: 0, ..Made::default() });
     // What a member has now, to be put back later: a disk from before.
     let line = write(&cluster, 2);
@@ -151,8 +151,9 @@ fn a_removed_member_and_one_that_forgot_are_refused_by_name() {
     cluster.all_vote_of(&[0, 1], 2);
     cluster.launch(2).expect("a process");
     wait_for("the removed member to be refused by name", SOON, || {
-        let said = format!("{:?} {:?} {}", cluster.status(0), cluster.status(1), cluster.last_words(2));
-        said.contains("not a member").then_some(())
+        let diagnostics =
+            format!("{:?} {:?} {}", cluster.status(0), cluster.status(1), cluster.last_words(2));
+        diagnostics.contains("not a member").then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {:?} {}", cluster.status(0), cluster.last_words(2)));
     cluster.kill(2);
@@ -172,7 +173,7 @@ fn a_removed_member_and_one_that_forgot_are_refused_by_name() {
 }
 
 #[test]
-fn a_join_whose_answer_is_lost_is_unknown_and_the_same_command_finishes_it() {
+fn join_with_lost_response_is_unknown_and_retry_completes() {
     let mut cluster = Cluster::of(Made { members: 2, spare: 1, flags: &["--failover", "operator"] });
     let secret = cluster.secret(0);
     // The leader dies after recording the join and before responding; the request went through another member.
@@ -183,11 +184,11 @@ fn a_join_whose_answer_is_lost_is_unknown_and_the_same_command_finishes_it() {
     assert!(lost.stderr.contains("run the same command again"), "{lost:?}");
     cluster.start(0);
     cluster.leader_among(&[0, 1]);
-    let said = wait_for("the same command to finish it", SOON, || {
-        let said = cluster.ask_to_join(2, NAMES[2], 1, &secret);
-        (said.code == 0).then_some(said)
+    let output = wait_for("the same command to finish it", SOON, || {
+        let output = cluster.ask_to_join(2, NAMES[2], 1, &secret);
+        (output.code == 0).then_some(output)
     });
-    said.expect("let in");
+    output.expect("let in");
     cluster.start(2);
     cluster.all_vote(3);
     let events = cluster.same_everywhere(&[0, 1, 2]);
@@ -196,7 +197,7 @@ fn a_join_whose_answer_is_lost_is_unknown_and_the_same_command_finishes_it() {
 }
 
 #[test]
-fn the_name_of_a_follower_is_reserved_until_it_gets_another() {
+fn follower_name_is_reserved_until_renamed() {
     let mut cluster = Cluster::operated();
     let (image, manifest) = (cluster.dir().join("image"), cluster.dir().join("app.toml"));
     holdfast_testkit::Programs { programs: &["/bin/true"], ..Default::default() }
@@ -228,7 +229,7 @@ fn the_name_of_a_follower_is_reserved_until_it_gets_another() {
 }
 
 #[test]
-fn a_member_that_moved_is_found_and_one_that_only_reads_has_no_key_of_the_authority() {
+fn moved_member_is_found_and_read_only_member_has_no_ca_key() {
     let mut cluster = Cluster::of(Made { members: 3, spare: 1, flags: &["--failover", "operator"] });
     // Settings of a running member are not changed under it.
     let file = cluster.data(0).join("member.toml");

@@ -4,25 +4,25 @@
 //! Clients write all the time and keep a book of what they were told; afterwards the log must say the
 //! same of every request, on every member. Needs root, `ip` and `nft` (`make setup`).
 
-mod ages;
 mod audit;
-mod automatic;
+mod automatic_failover;
 mod backups;
-mod boundaries;
+mod client_clock_skew;
 mod clocks;
-mod damage;
-pub mod disk;
-mod followed;
-mod hanging;
+mod config_consistency;
+mod config_rollouts;
+mod failover_crashes;
+pub mod faulty_disk;
+mod full_disk;
+mod hung_disk;
 mod joining;
-mod keys;
+mod log_corruption;
+mod manual_failover;
+mod master_key_rotation;
 mod nodes;
-mod operator;
-mod people;
+mod read_staleness;
 mod reviews;
-mod skewed;
-mod space;
-mod stages;
 mod tls;
+mod users;
 mod watches;
 mod webhooks;

@@ -22,7 +22,7 @@ fn edge(cluster: &Cluster, first: &[&str]) -> Process {
 }
 
 #[test]
-fn fm_h1_a_node_whose_server_is_gone_for_good_is_told_what_is_new_by_another() {
+fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     let mut cluster = Cluster::machines(OUTPOST + 1);
     cluster.listen_for_others();
     cluster.found(&[]);
@@ -46,8 +46,8 @@ fn fm_h1_a_node_whose_server_is_gone_for_good_is_told_what_is_new_by_another() {
     let leader = cluster.leader_among(&[1, 2]);
     let server = format!("{}#{pin}", cluster.api(leader));
     let ask = |words: &[&str]| {
-        let said = cluster.cli(leader, &[words, &["--server", &server, "--json"]].concat());
-        said.executed().unwrap_or_else(|error| panic!("{words:?}: {error}")).json().expect("JSON")
+        let output = cluster.cli(leader, &[words, &["--server", &server, "--json"]].concat());
+        output.executed().unwrap_or_else(|error| panic!("{words:?}: {error}")).json().expect("JSON")
     };
     let disable = ["nodes", "disable", "outpost"];
     let token = ask(&[&disable[..], &["--explain"]].concat())["token"].as_str().expect("a token").to_owned();
@@ -66,9 +66,12 @@ fn fm_h1_a_node_whose_server_is_gone_for_good_is_told_what_is_new_by_another() {
     wait_for("the lease at a follower", SOON, || acts_on(&cluster, follower)).expect("the leader answers");
     cluster.kill(leader);
     let server = format!("{}#{pin}", cluster.api(follower));
-    let said =
+    let output =
         cluster.cli(follower, &["nodes", "--stale", "--server", &server]).executed().expect("an answer");
-    assert!(said.stdout.contains("unknown") && said.stderr.contains("only the leader knows"), "{said:?}");
+    assert!(
+        output.stdout.contains("unknown") && output.stderr.contains("only the leader knows"),
+        "{output:?}"
+    );
     // A plain read is answered until the data is too old for any read.
     let plain = cluster.get(follower, "/v1/nodes").expect("an answer");
     assert!(plain.body["rows"][0]["unknown"].is_string() || plain.code() == "no_quorum", "{plain:?}");

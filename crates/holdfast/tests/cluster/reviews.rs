@@ -1,8 +1,8 @@
 //! A change of configuration that waits for its reviewer while members fail: afterwards it is what it was, is
 //! approved and published, and both happen once.
 
+use holdfast_testkit::cluster::http_client::Call;
 use holdfast_testkit::cluster::ledger::{Told, fresh, told};
-use holdfast_testkit::cluster::wire::Call;
 use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
 use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ fn write(cluster: &Cluster, (at, token): (usize, &str), path: &str, id: &str, bo
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str()), ("idempotency-key", id)];
     let call = Call { method: "POST", path, headers: &headers, body: Some(body) };
-    let answer = holdfast_testkit::cluster::wire::call(cluster.host(at), &call, ANSWER);
+    let answer = holdfast_testkit::cluster::http_client::call(cluster.host(at), &call, ANSWER);
     let (told, words) = told(&answer);
     (told, answer.map_or(Value::String(words), |answer| answer.body))
 }
@@ -38,9 +38,9 @@ fn certainly(
 ) -> (u64, Value) {
     let mut last = Value::Null;
     let executed = wait_for("a write to be executed", SOON, || {
-        let (told, answer) = write(cluster, (at, token), path, id, body);
+        let (outcome, answer) = write(cluster, (at, token), path, id, body);
         last = answer;
-        if let Told::Executed(event) = told { Some(event) } else { None }
+        if let Told::Executed(event) = outcome { Some(event) } else { None }
     });
     let event = executed.unwrap_or_else(|error| panic!("{error}: {path} through {}: {last}", NAMES[at]));
     (event, last)

@@ -1,15 +1,15 @@
 //! Servers that others reach: everything between people and members is TLS, and one fingerprint, or the
 //! authority's certificate, is good for all of them.
 
+use holdfast_testkit::cluster::http_client::Call;
 use holdfast_testkit::cluster::ledger;
-use holdfast_testkit::cluster::wire::Call;
 use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, STEADY};
 use std::process::Stdio;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
-fn members_that_others_reach_are_asked_handed_on_and_sent_on_over_tls() {
+fn requests_forwarding_and_redirects_use_tls() {
     let mut cluster = Cluster::machines(ALL.len());
     cluster.listen_for_others();
     cluster.found(STEADY);
@@ -27,16 +27,16 @@ fn members_that_others_reach_are_asked_handed_on_and_sent_on_over_tls() {
 
     // One fingerprint for all, from any machine; a write on a follower is handed on, and every member knows.
     for at in ALL {
-        let said = cli(one, &named(at), &["cluster", "status", "--json"]).executed().expect("a status");
-        assert!(said.stdout.contains(pin), "{}", said.stdout);
+        let output = cli(one, &named(at), &["cluster", "status", "--json"]).executed().expect("a status");
+        assert!(output.stdout.contains(pin), "{}", output.stdout);
     }
     let id = ledger::fresh().to_string();
     let create = ["tokens", "create", "ci", "--role", "viewer", "--request-id", &id];
     cli(two, &named(one), &create).executed().expect("handed on");
     cluster.caught_up(&ALL);
     for at in ALL {
-        let said = cli(one, &named(at), &["requests", "show", &id]).executed().expect("known there");
-        assert!(said.stdout.contains("executed"), "{}", said.stdout);
+        let output = cli(one, &named(at), &["requests", "show", &id]).executed().expect("known there");
+        assert!(output.stdout.contains("executed"), "{}", output.stdout);
     }
 
     // Sent on to where the leader says it is, by a client that has the certificate of the authority.
@@ -54,7 +54,7 @@ fn members_that_others_reach_are_asked_handed_on_and_sent_on_over_tls() {
     };
     let bearer = format!("authorization: Bearer {}", cluster.token());
     let (key, body) = (format!("idempotency-key: {id}"), body.to_string());
-    let asked = ["-H", &bearer, "-H", &key, "-H", "content-type: application/json", "-d", &body];
+    let args = ["-H", &bearer, "-H", &key, "-H", "content-type: application/json", "-d", &body];
     let redirect = [
         "-H",
         "holdfast-forward: redirect",
@@ -63,7 +63,7 @@ fn members_that_others_reach_are_asked_handed_on_and_sent_on_over_tls() {
         "-w",
         " %{http_code} %{url_effective}",
     ];
-    let done = curl(&[&asked[..], &redirect].concat(), &format!("{}/v1/tokens", cluster.api(two)));
+    let done = curl(&[&args[..], &redirect].concat(), &format!("{}/v1/tokens", cluster.api(two)));
     let text = String::from_utf8_lossy(&done.stdout).into_owned();
     assert!(done.status.success() && text.contains("\"executed\""), "{text} {done:?}");
     assert!(text.ends_with(&format!(" 200 {there}")), "{text}");
@@ -74,6 +74,6 @@ fn members_that_others_reach_are_asked_handed_on_and_sent_on_over_tls() {
     cluster.leader_among(&[one, two]);
     cluster.caught_up(&[one, two]);
     let show = ["requests", "show", &id, "--server", &other];
-    let said = cluster.cli(two, &show).executed().expect("known there");
-    assert!(said.stdout.contains("executed"), "{}", said.stdout);
+    let output = cluster.cli(two, &show).executed().expect("known there");
+    assert!(output.stdout.contains("executed"), "{}", output.stdout);
 }

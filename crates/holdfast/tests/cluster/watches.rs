@@ -1,11 +1,11 @@
 //! Configuration watches while members are killed, paused and partitioned: a resumed watch sees every change once and
 //! in order, on any member.
 
-use crate::cluster::followed::{self, Followed, Stream, ask, body, written};
+use crate::cluster::config_consistency::{self, Followed, Stream, ask, body, written};
 use holdfast_api::{ConfigNews, ConfigNewsPage, local_socket};
 use holdfast_client::{Client, Known, Platform, Remote, Settings, Source};
+use holdfast_testkit::cluster::http_client::{self, Call};
 use holdfast_testkit::cluster::ledger::fresh;
-use holdfast_testkit::cluster::wire::{self, Call};
 use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
 use holdfast_testkit::net::{Host, Way};
 use holdfast_testkit::wait_for;
@@ -60,7 +60,7 @@ fn write_all(cluster: &Cluster, newest: &Arc<AtomicU32>) -> Vec<JoinHandle<()>> 
                 let headers = [("authorization", bearer.as_str()), ("idempotency-key", id.as_str())];
                 let call = Call { method: "POST", path: VALUES, headers: &headers, body: Some(&body) };
                 // Whatever became of it: the log numbers what was done, and that is what is compared.
-                if wire::call(&host, &call, IMPATIENCE).is_err() {
+                if http_client::call(&host, &call, IMPATIENCE).is_err() {
                     std::thread::sleep(PAUSE);
                 }
             }
@@ -164,7 +164,7 @@ impl Watch {
                 let of = (&hosts[at], token.as_str());
                 match course {
                     Course::Polls => page(of, &own),
-                    Course::Stays => stream(of, &own, (usize::MAX, limits::STREAM_SILENCE.into())),
+                    Course::Stays => stream(of, &own, (usize::MAX, limits::STREAM_READ_TIMEOUT.into())),
                     Course::Roams => stream(of, &own, (150 + nth * 37 % 400, IMPATIENCE)),
                 }
             }
@@ -239,7 +239,7 @@ fn page(of: (&Host, &str), seen: &Mutex<Seen>) {
 }
 
 #[test]
-fn fm_cfg2_a_watch_that_is_moved_paused_and_cut_sees_each_of_10_000_changes_once() {
+fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     let mut cluster = Cluster::of_three();
     written(&cluster, 0, ("POST", "/v1/orgs/main/config"), &json!({ "path": "load" }));
     cluster.caught_up(&ALL);
@@ -326,7 +326,7 @@ fn next(stream: &mut Stream) -> (Option<String>, ConfigNews) {
 }
 
 #[test]
-fn fm_cfg2_a_leader_that_stood_still_takes_nothing_newer_for_lost() {
+fn fm_cfg2_paused_leader_does_not_treat_newer_cursor_as_lost() {
     let cluster = Cluster::of_three();
     let mut written = Followed::begin(&cluster, &ALL);
     let leader = cluster.leader_among(&ALL);
@@ -336,7 +336,8 @@ fn fm_cfg2_a_leader_that_stood_still_takes_nothing_newer_for_lost() {
     written.goes_on(&cluster, &rest);
     let open = |at: usize, last: Option<&str>| {
         let of = (cluster.host(at), cluster.token());
-        Stream::open(of, followed::WATCH, last, limits::STREAM_SILENCE.into()).expect("a stream")
+        Stream::open(of, config_consistency::WATCH, last, limits::STREAM_READ_TIMEOUT.into())
+            .expect("a stream")
     };
     let (id, all) = next(&mut open(other, None));
     // It is asked before it goes on, so that it looks at this while it still takes itself for the leader.
@@ -366,7 +367,7 @@ impl Door {
             let _held = port;
             for caller in listener.incoming().flatten() {
                 callers.fetch_add(1, Ordering::Relaxed);
-                let connect = || UnixStream::connect(local_socket::path(wire::API));
+                let connect = || UnixStream::connect(local_socket::path(http_client::API));
                 let Ok(server) = host.inside(connect) else { continue };
                 for (from, to) in [(&caller, &server), (&server, &caller)] {
                     let [mut from, mut to] = [from, to].map(|side| side.try_clone().expect("a descriptor"));
@@ -383,7 +384,7 @@ impl Door {
 }
 
 #[test]
-fn fm_cfg4_a_client_of_a_member_that_is_cut_off_is_told_what_the_others_publish() {
+fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
     let cluster = Cluster::of_three();
     let mut written = Followed::begin(&cluster, &ALL);
     let platform = ALL.map(|at| Door::open(cluster.host(at)));
@@ -413,11 +414,13 @@ fn fm_cfg4_a_client_of_a_member_that_is_cut_off_is_told_what_the_others_publish(
     // A client without another server still gets this member's data, its age, and notice that no updates will come.
     let of = (cluster.host(apart), cluster.token());
     let page = |path: &str| read_page(of, path, None, IMPATIENCE);
-    let old = wait_for("its age", SOON, || page(followed::WATCH).filter(|page| page.age_ms.is_some()));
+    let old =
+        wait_for("its age", SOON, || page(config_consistency::WATCH).filter(|page| page.age_ms.is_some()));
     let old = old.expect("a page");
     assert_eq!(old.news.last().map(values).as_deref(), Some("count=3"));
     assert!(old.age_ms >= Some(holdfast_server::STALE_AFTER.as_ms()), "{old:?}");
-    let more = page(&format!("{}?wait=true&after={}", followed::WATCH, old.after)).expect("it does not wait");
+    let more = page(&format!("{}?wait=true&after={}", config_consistency::WATCH, old.after))
+        .expect("it does not wait");
     assert!(more.news.is_empty(), "{more:?}");
 
     cluster.host(apart).heal();
@@ -429,7 +432,7 @@ fn fm_cfg4_a_client_of_a_member_that_is_cut_off_is_told_what_the_others_publish(
 /// What a watch sees that was away all the while: releases with their values.
 fn watch_after(cluster: &Cluster, at: usize, id: &str) -> Vec<(u32, String)> {
     let of = (cluster.host(at), cluster.token());
-    let mut stream = Stream::open(of, WATCH, Some(id), limits::STREAM_SILENCE.into()).expect("a stream");
+    let mut stream = Stream::open(of, WATCH, Some(id), limits::STREAM_READ_TIMEOUT.into()).expect("a stream");
     let mut seen = Vec::<(u32, String)>::new();
     while seen.last().is_none_or(|(last, _)| *last < CHANGES) {
         let news = stream.read().expect("goes on");

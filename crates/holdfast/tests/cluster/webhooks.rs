@@ -1,6 +1,6 @@
 //! Webhooks across the end of the member that sends them.
 
-use crate::cluster::stages::post;
+use crate::cluster::config_rollouts::post;
 use holdfast_rt::Failpoint;
 use holdfast_testkit::cluster::{Cluster, SOON, STEADY};
 use holdfast_testkit::{Receiver, wait_for};
@@ -15,7 +15,7 @@ fn change(cluster: &Cluster, value: u32) {
 }
 
 #[test]
-fn every_event_arrives_in_order_though_the_member_that_sends_is_killed_before_it_says_so() {
+fn events_arrive_in_order_when_sender_dies_before_ack() {
     let mut cluster = Cluster::machines(4);
     cluster.serve_with(&["--webhook-allow", "10.77.0.0/24"]);
     cluster.found(STEADY);

@@ -1,6 +1,6 @@
 //! From a running etcd.
 
-use crate::config::scene::{OWNER, Scene};
+use crate::config::config_server::{ConfigServer, OWNER};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_testkit::{Authority, Process, free_ports};
 use std::{
@@ -18,19 +18,19 @@ struct Etcd {
 }
 
 impl Etcd {
-    fn start(scene: &Scene) -> Self {
-        Self::start_with(scene, "http", &[], &[])
+    fn start(server: &ConfigServer) -> Self {
+        Self::start_with(server, "http", &[], &[])
     }
 
-    fn start_with(scene: &Scene, scheme: &str, flags: &[&str], pass: &[&str]) -> Self {
+    fn start_with(server: &ConfigServer, scheme: &str, flags: &[&str], pass: &[&str]) -> Self {
         let [client, peer] = free_ports().expect("ports");
         let (url, peers) = (format!("{scheme}://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
         let mut command = Command::new("etcd");
-        command.arg("--data-dir").arg(scene.path("etcd"));
+        command.arg("--data-dir").arg(server.path("etcd"));
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &format!("default={peers}"), "--log-level", "error"]).args(flags);
-        let mut process = Process::start(&scene.path(""), "etcd", &mut command)
+        let mut process = Process::start(&server.path(""), "etcd", &mut command)
             .expect("etcd, of the package etcd-server: make setup");
         let answers = || {
             let mut curl = Command::new("curl");
@@ -70,9 +70,9 @@ impl Etcd {
 }
 
 #[test]
-fn the_keys_below_a_prefix_are_taken_and_the_others_are_named() {
-    let scene = Scene::new();
-    let etcd = Etcd::start(&scene);
+fn imports_keys_under_prefix_and_lists_skipped() {
+    let server = ConfigServer::new();
+    let etcd = Etcd::start(&server);
     for (key, value) in [
         (&b"/shop/db/pool"[..], &b"20"[..]),
         (b"/shop/motd", b"one\ntwo\n"),
@@ -91,16 +91,16 @@ fn the_keys_below_a_prefix_are_taken_and_the_others_are_named() {
     for nth in 0..6 {
         etcd.put(format!("/shop/large/{nth}").as_bytes(), &vec![b'x'; 1 << 20]);
     }
-    scene.owner("config namespaces create shop --direct yes").done();
+    server.owner("config namespaces create shop --direct yes").done();
     let line = format!("config import shop --from-etcd {} --prefix /shop/", etcd.url);
-    let dry = scene.owner(&format!("{line} --dry-run"));
+    let dry = server.owner(&format!("{line} --dry-run"));
     assert_eq!(dry.code, 2, "{}", dry.err);
     assert!(dry.err.contains("! /shop/a b is invalid"), "{}", dry.err);
     assert!(dry.err.contains("+ db/pool = 20"), "{}", dry.err);
-    assert!(scene.owner("config history shop").done().err.contains("no release yet"));
-    let refused = scene.owner(&format!("{line} --yes")).refused(2);
+    assert!(server.owner("config history shop").done().err.contains("no release yet"));
+    let refused = server.owner(&format!("{line} --yes")).refused(2);
     assert!(refused.contains("--skip"), "{refused}");
-    scene.owner(&format!("{line} --yes --skip")).done();
+    server.owner(&format!("{line} --yes --skip")).done();
     for (key, value) in [
         ("db/pool", &b"20"[..]),
         ("motd", b"one\ntwo\n"),
@@ -110,55 +110,55 @@ fn the_keys_below_a_prefix_are_taken_and_the_others_are_named() {
         ("limits", b"{\"a\":2,\"b\":1}"),
         ("many/1199", b"x"),
     ] {
-        assert_eq!(scene.owner(&format!("config get shop {key}")).done().bytes, value, "{key}");
+        assert_eq!(server.owner(&format!("config get shop {key}")).done().bytes, value, "{key}");
     }
-    assert_eq!(scene.owner("config get shop large/5").done().bytes.len(), 1 << 20);
-    let rows = scene.owner("config list shop --json");
+    assert_eq!(server.owner("config get shop large/5").done().bytes.len(), 1 << 20);
+    let rows = server.owner("config list shop --json");
     assert!(rows.code == 0 && !rows.out.contains("not below it") && !rows.out.contains("nor this"));
-    let same = scene.owner(&format!("{line} --yes --skip")).done();
+    let same = server.owner(&format!("{line} --yes --skip")).done();
     assert!(same.out.contains("nothing to write"), "{}", same.out);
 }
 
 #[test]
-fn etcd_asks_who_reads_and_one_that_is_not_there_is_said() {
-    let scene = Scene::new();
-    scene.owner("config namespaces create shop --direct yes").done();
-    let gone = scene.owner("config import shop --from-etcd http://127.0.0.1:1 --yes").refused(6);
+fn authenticates_to_etcd_and_reports_unreachable_server() {
+    let server = ConfigServer::new();
+    server.owner("config namespaces create shop --direct yes").done();
+    let gone = server.owner("config import shop --from-etcd http://127.0.0.1:1 --yes").refused(6);
     assert!(gone.contains("etcd at http://127.0.0.1:1 cannot be read"), "{gone}");
-    let etcd = Etcd::start(&scene);
+    let etcd = Etcd::start(&server);
     etcd.put(b"a", b"1");
     etcd.post("/v3/auth/user/add", r#"{"name":"root","password":"secret"}"#);
     etcd.post("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#);
     etcd.post("/v3/auth/enable", "{}");
     let line = ["config", "import", "shop", "--from-etcd", &etcd.url, "--yes"];
-    let refused = scene.run(OWNER, &line, b"").refused(6);
+    let refused = server.run(OWNER, &line, b"").refused(6);
     assert!(refused.contains("ETCDCTL_USER"), "{refused}");
-    scene.run_with(&[("ETCDCTL_USER", "root:secret")], &line).done();
-    assert_eq!(scene.owner("config get shop a").done().out, "1");
+    server.run_with(&[("ETCDCTL_USER", "root:secret")], &line).done();
+    assert_eq!(server.owner("config get shop a").done().out, "1");
 }
 
 #[test]
-fn etcd_asks_for_a_certificate_and_is_shown_that_of_etcdctl() {
-    let scene = Scene::new();
-    scene.owner("config namespaces create shop --direct yes").done();
+fn uses_etcdctl_client_certificate() {
+    let server = ConfigServer::new();
+    server.owner("config namespaces create shop --direct yes").done();
     let authority = Authority::new().expect("an authority");
-    authority.write_leaf(&["127.0.0.1"], &scene.path("")).expect("a certificate");
+    authority.write_leaf(&["127.0.0.1"], &server.path("")).expect("a certificate");
     let encoded = STANDARD.encode(authority.der());
     let lines: Vec<&str> =
         (0..encoded.len()).step_by(64).map(|from| &encoded[from..encoded.len().min(from + 64)]).collect();
     let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"));
-    let known = scene.file("known.pem", pem);
-    let [certificate, key] = ["cert.pem", "key.pem"].map(|name| scene.path(name).display().to_string());
+    let known = server.file("known.pem", pem);
+    let [certificate, key] = ["cert.pem", "key.pem"].map(|name| server.path(name).display().to_string());
     let (known, certificate, key) = (known.as_str(), certificate.as_str(), key.as_str());
     let own =
         ["--cert-file", certificate, "--key-file", key, "--client-cert-auth", "--trusted-ca-file", known];
     let pass = ["--cacert", known, "--cert", certificate, "--key", key];
-    let etcd = Etcd::start_with(&scene, "https", &own, &pass);
+    let etcd = Etcd::start_with(&server, "https", &own, &pass);
     etcd.put(b"a", b"1");
     let line = ["config", "import", "shop", "--from-etcd", &etcd.url, "--yes"];
-    let refused = scene.run_with(&[("ETCDCTL_CACERT", known)], &line).refused(6);
+    let refused = server.run_with(&[("ETCDCTL_CACERT", known)], &line).refused(6);
     assert!(refused.contains("ETCDCTL_CERT=FILE"), "{refused}");
     let files = [("ETCDCTL_CACERT", known), ("ETCDCTL_CERT", certificate), ("ETCDCTL_KEY", key)];
-    scene.run_with(&files, &line).done();
-    assert_eq!(scene.owner("config get shop a").done().out, "1");
+    server.run_with(&files, &line).done();
+    assert_eq!(server.owner("config get shop a").done().out, "1");
 }

@@ -3,11 +3,11 @@
 //!
 //! Needs `etcd` (Debian's `etcd-server`) for the import from one: `make setup` brings it.
 
+mod basic_commands;
+mod config_server;
 mod etcd;
-mod every_day;
-mod files;
-mod folders;
+mod import_export;
 mod mounts;
 mod reviews;
-mod scene;
-mod stages;
+mod rollouts;
+mod untrusted_directories;

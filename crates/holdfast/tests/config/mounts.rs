@@ -1,6 +1,6 @@
 //! Files that are mounted one by one, as `docker run -v FILE:FILE` and `subPath` of Kubernetes do it. Needs root.
 
-use crate::config::scene::{OWNER, Scene};
+use crate::config::config_server::{ConfigServer, OWNER};
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
@@ -11,88 +11,88 @@ use std::{
 /// Runs a script in a mount namespace of its own. What it said on both streams.
 fn apart(script: &str) -> (i32, String) {
     let output = Command::new("unshare").args(["-m", "sh", "-c", script]).output().expect("unshare runs");
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.code().unwrap_or(-1), String::from_utf8(said).expect("text"))
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.code().unwrap_or(-1), String::from_utf8(printed).expect("text"))
 }
 
 /// `config render shop/prod --to FILE` as a line for a shell.
-fn render(scene: &Scene, to: &Path, more: &str) -> String {
+fn render(server: &ConfigServer, to: &Path, more: &str) -> String {
     let words = ["config", "render", "shop/prod", "--format", "json", "--once", "--to"];
-    format!("{} {} {} {more}", scene.line(&words), to.display(), scene.server())
+    format!("{} {} {} {more}", server.line(&words), to.display(), server.server())
 }
 
 /// A server, and what is rendered of it.
-fn values() -> Scene {
-    let scene = Scene::new();
+fn values() -> ConfigServer {
+    let server = ConfigServer::new();
     for line in ["namespaces create shop", "namespaces create shop/prod", "set shop/prod a=1"] {
-        scene.owner(&format!("config {line}")).done();
+        server.owner(&format!("config {line}")).done();
     }
-    scene
+    server
 }
 
 #[test]
-fn fm_cfg13_a_file_that_cannot_be_replaced_is_written_in_place_and_its_text_is_not_lost() {
-    let scene = values();
-    mounted(&scene);
-    in_a_closed_directory(&scene);
-    on_a_full_disk(&scene);
+fn fm_cfg13_unreplaceable_file_is_written_in_place_safely() {
+    let server = values();
+    mounted(&server);
+    in_a_closed_directory(&server);
+    on_a_full_disk(&server);
 }
 
 /// The file of a host, mounted onto one of a container.
-fn mounted(scene: &Scene) {
-    let (host, app, told) = (scene.path("host.json"), scene.path("app.json"), scene.path("told"));
+fn mounted(server: &ConfigServer) {
+    let (host, app, marker) = (server.path("host.json"), server.path("app.json"), server.path("told"));
     fs::write(&host, "what was there before, and is longer than all values").expect("written");
     fs::set_permissions(&host, fs::Permissions::from_mode(0o640)).expect("set");
     fs::write(&app, "").expect("written");
     let before = fs::metadata(&host).expect("there");
     let mount = format!("mount --bind {} {}", host.display(), app.display());
-    let tells = format!("--command 'cp {} {}'", app.display(), told.display());
-    let (code, said) = apart(&format!("{mount} && {}", render(scene, &app, &tells)));
-    assert_eq!(code, 0, "{said}");
-    assert!(said.contains("written in place") && said.contains("mount its directory"), "{said}");
+    let tells = format!("--command 'cp {} {}'", app.display(), marker.display());
+    let (code, output) = apart(&format!("{mount} && {}", render(server, &app, &tells)));
+    assert_eq!(code, 0, "{output}");
+    assert!(output.contains("written in place") && output.contains("mount its directory"), "{output}");
     let text = fs::read_to_string(&host).expect("read");
     assert_eq!(
         serde_json::from_str::<serde_json::Value>(&text).expect("JSON"),
         serde_json::json!({ "a": 1 })
     );
-    assert_eq!(fs::read_to_string(told).expect("its reader was told"), text);
+    assert_eq!(fs::read_to_string(marker).expect("its reader was told"), text);
     let after = fs::metadata(&host).expect("there");
     assert_eq!((after.ino(), after.mode()), (before.ino(), before.mode()));
-    for left in fs::read_dir(scene.path("")).expect("listed") {
+    for left in fs::read_dir(server.path("")).expect("listed") {
         let left = left.expect("listed").file_name();
         assert!(!left.to_string_lossy().starts_with('.'), "{left:?} is left over");
     }
     // One that is mounted to be read only.
-    scene.owner("config set shop/prod a=2").done();
+    server.owner("config set shop/prod a=2").done();
     let only = format!("{mount} && mount -o remount,bind,ro {}", app.display());
-    let (code, said) = apart(&format!("{only} && {}", render(scene, &app, "")));
-    assert!(code != 0 && said.contains("Read-only"), "{said}");
+    let (code, output) = apart(&format!("{only} && {}", render(server, &app, "")));
+    assert!(code != 0 && output.contains("Read-only"), "{output}");
     assert_eq!(fs::read_to_string(&host).expect("read"), text);
 }
 
 /// A container that is started with `--read-only`, and one file in it that is not.
-fn in_a_closed_directory(scene: &Scene) {
-    let (dir, file) = (scene.path("etc"), scene.path("etc/app.json"));
+fn in_a_closed_directory(server: &ConfigServer) {
+    let (dir, file) = (server.path("etc"), server.path("etc/app.json"));
     fs::create_dir(&dir).expect("made");
     fs::write(&file, "old").expect("written");
     let (at, to) = (dir.display(), file.display());
     let mount = format!("mount --bind {at} {at} && mount --bind {to} {to} && mount -o remount,bind,ro {at}");
-    let (code, said) = apart(&format!("{mount} && {}", render(scene, &file, "--command 'echo told'")));
-    assert!(code == 0 && said.contains("written in place") && said.contains("told"), "{code}: {said}");
+    let (code, output) = apart(&format!("{mount} && {}", render(server, &file, "--command 'echo told'")));
+    assert!(code == 0 && output.contains("written in place") && output.contains("told"), "{code}: {output}");
     assert!(fs::read_to_string(&file).expect("read").contains("\"a\""));
 }
 
-fn on_a_full_disk(scene: &Scene) {
-    let (disk, app, copy) = (scene.path("disk"), scene.path("app.json"), scene.path("copy"));
+fn on_a_full_disk(server: &ConfigServer) {
+    let (disk, app, copy) = (server.path("disk"), server.path("app.json"), server.path("copy"));
     fs::create_dir(&disk).expect("made");
     let large = format!("b={}", "x".repeat(90_000));
-    scene.run(OWNER, &["config", "set", "shop/prod", &large], b"").done();
-    let (disk, full, render) = (disk.display(), disk.join("app.json"), render(scene, &app, ""));
+    server.run(OWNER, &["config", "set", "shop/prod", &large], b"").done();
+    let (disk, full, render) = (disk.display(), disk.join("app.json"), render(server, &app, ""));
     let (full, app, copy_to) = (full.display(), app.display(), copy.display());
-    let (code, said) = apart(&format!(
+    let (code, output) = apart(&format!(
         "mount -t tmpfs -o size=64k none {disk} && echo old > {full} && mount --bind {full} {app} && \
          {{ {render}; code=$?; cp {full} {copy_to}; exit $code; }}"
     ));
-    assert!(code != 0 && said.contains("No space left"), "{said}");
+    assert!(code != 0 && output.contains("No space left"), "{output}");
     assert_eq!(fs::read_to_string(copy).expect("copied"), "old\n");
 }

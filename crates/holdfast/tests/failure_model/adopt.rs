@@ -1,13 +1,13 @@
 //! A control plane that was taken back: what runs goes on untouched until an operator adopts it.
 
-use super::{SOON, Scene, counted, meanwhile, processes};
+use super::{DeployedApp, SOON, counted, meanwhile, processes};
 use holdfast_testkit::{Cli, Role, Running, get_blocking, wait_for};
 use serde_json::Value;
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, time::Duration};
 
 const ACKNOWLEDGED: [&str; 2] = ["what only other members have is lost", "no other member runs or will run"];
 
-impl Scene {
+impl DeployedApp {
     fn cli(&self, arguments: &[&str]) -> Cli {
         self.platform.cli(arguments).expect("an answer")
     }
@@ -95,20 +95,20 @@ fn ids(running: &[Running]) -> BTreeSet<String> {
 }
 
 #[test]
-fn fm_b_what_a_restored_log_does_not_know_runs_on_until_it_is_adopted() {
-    let mut scene = Scene::serving();
-    let first = ids(&scene.two());
-    let data = scene.backed_up();
+fn fm_b_workloads_unknown_after_restore_run_until_adopted() {
+    let mut app = DeployedApp::serving();
+    let first = ids(&app.two());
+    let data = app.backed_up();
     // What comes after the backup is lost with the server's disk.
-    let image = format!("oci:{}:v2", scene.layout.display());
-    scene.apply(&image).expect("an answer").executed().expect("version 2 deployed");
-    scene.converged();
-    let before = scene.two();
+    let image = format!("oci:{}:v2", app.layout.display());
+    app.apply(&image).expect("an answer").executed().expect("version 2 deployed");
+    app.converged();
+    let before = app.two();
     assert!(ids(&before).is_disjoint(&first));
-    let load = scene.load();
-    scene.taken_back(&data);
+    let load = app.load();
+    app.taken_back(&data);
 
-    let apart = scene.apart();
+    let apart = app.apart();
     let agent = apart.iter().find(|row| row["role"] == "agent").expect("the agent");
     let listed = |row: &Value, what: &str| -> BTreeSet<String> {
         let all = row[what].as_array().cloned().unwrap_or_default();
@@ -117,97 +117,97 @@ fn fm_b_what_a_restored_log_does_not_know_runs_on_until_it_is_adopted() {
     assert_eq!((listed(agent, "stops"), listed(agent, "starts")), (ids(&before), first.clone()), "{agent}");
     assert!(agent["holds"]["generation"].as_u64() > agent["here"]["generation"].as_u64(), "{agent}");
     assert_ne!(agent["holds"]["cluster"], agent["here"]["cluster"], "{agent}");
-    let status = scene.status();
+    let status = app.status();
     assert_eq!(status["converged"], false, "{status}");
     assert!(status["why"].to_string().contains("cluster adopt"), "{status}");
-    let nodes = scene.cli(&["nodes", "list"]);
+    let nodes = app.cli(&["nodes", "list"]);
     assert!(nodes.stderr.contains("which is another log than this one"), "{nodes:?}");
     // A plain write is written, and waits.
-    let scaled = scene.cli(&["scale", "web=3", "--app", "demo", "--no-wait"]);
+    let scaled = app.cli(&["scale", "web=3", "--app", "demo", "--no-wait"]);
     assert_eq!(scaled.code, 0, "{scaled:?}");
-    let explained = scene.explained().to_string();
+    let explained = app.explained().to_string();
     for id in &ids(&before) {
         assert!(explained.contains(&format!("{id} (not known to this log)")), "{explained}");
     }
     // Explained and not confirmed, or confirmed with an invalid token: nothing changes.
-    assert_eq!(scene.cli(&["cluster", "adopt", "--reason", "x"]).code, 5);
-    assert_eq!(scene.cli(&["cluster", "adopt", "--reason", "x", "--confirm", "act_1"]).code, 5);
+    assert_eq!(app.cli(&["cluster", "adopt", "--reason", "x"]).code, 5);
+    assert_eq!(app.cli(&["cluster", "adopt", "--reason", "x", "--confirm", "act_1"]).code, 5);
     meanwhile(3);
-    assert_eq!(scene.version().as_deref(), Some("v2"));
-    assert_eq!(processes(&scene.two()), processes(&before), "nothing was touched");
-    assert_eq!(scene.apart().len(), 2);
+    assert_eq!(app.version().as_deref(), Some("v2"));
+    assert_eq!(processes(&app.two()), processes(&before), "nothing was touched");
+    assert_eq!(app.apart().len(), 2);
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
     drop(load);
 
-    let done = scene.adopt();
+    let done = app.adopt();
     assert!(done["event"].as_u64().is_some(), "{done}");
-    wait_for("version 1 to be served again", SOON, || (scene.version()? == "v1").then_some(()))
+    wait_for("version 1 to be served again", SOON, || (app.version()? == "v1").then_some(()))
         .expect("served");
-    scene.converged();
-    let after = scene.platform.running();
+    app.converged();
+    let after = app.platform.running();
     assert_eq!(after.len(), 3, "what was written meanwhile is done too");
     assert!(ids(&after).is_superset(&first) && ids(&after).is_disjoint(&ids(&before)));
-    let again = scene.cli(&["cluster", "adopt", "--reason", "x", "--explain"]);
+    let again = app.cli(&["cluster", "adopt", "--reason", "x", "--explain"]);
     assert_eq!(again.code, 5, "{again:?}");
     assert!(again.stderr.contains("nothing to adopt"), "{again:?}");
-    scene.comes_back();
-    assert_eq!(scene.version().as_deref(), Some("v1"));
-    scene.platform.start_server().expect("the server, later");
-    scene.converged();
-    scene.apply(&image).expect("an answer").executed().expect("version 2 deployed anew");
-    assert_eq!(scene.version().as_deref(), Some("v2"));
-    scene.platform.stop().expect("an orderly end");
+    app.comes_back();
+    assert_eq!(app.version().as_deref(), Some("v1"));
+    app.platform.start_server().expect("the server, later");
+    app.converged();
+    app.apply(&image).expect("an answer").executed().expect("version 2 deployed anew");
+    assert_eq!(app.version().as_deref(), Some("v2"));
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn fm_b_a_restored_log_counts_secrets_anew_and_instances_get_its_own() {
-    let mut scene = Scene::serving();
-    let data = scene.backed_up();
-    scene.set("API_KEY", "wrong", &[]).executed().expect("version 1, which is in no backup");
-    scene.both_find("API_KEY='wrong'\n");
-    scene.taken_back(&data);
-    scene.apart();
-    scene.set("API_KEY", "right", &["--no-wait"]).executed().expect("version 1 again");
+fn fm_b_instances_get_restored_logs_secret_versions() {
+    let mut app = DeployedApp::serving();
+    let data = app.backed_up();
+    app.set("API_KEY", "wrong", &[]).executed().expect("version 1, which is in no backup");
+    app.both_find("API_KEY='wrong'\n");
+    app.taken_back(&data);
+    app.apart();
+    app.set("API_KEY", "right", &["--no-wait"]).executed().expect("version 1 again");
     // What an adoption would do is shown, and must be the same when it is confirmed.
     wait_for("an instance with it to be placed", SOON, || {
-        let listed = scene.done(&["secrets", "list", "--app", "demo", "--json"]);
+        let listed = app.done(&["secrets", "list", "--app", "demo", "--json"]);
         listed["instances"].as_array()?.iter().any(|one| one["version"] == 1).then_some(())
     })
     .expect("placed");
-    scene.adopt();
-    scene.both_find("API_KEY='right'\n");
-    scene.converged();
-    scene.comes_back();
-    scene.both_find("API_KEY='right'\n");
-    scene.platform.stop().expect("an orderly end");
+    app.adopt();
+    app.both_find("API_KEY='right'\n");
+    app.converged();
+    app.comes_back();
+    app.both_find("API_KEY='right'\n");
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn fm_b_a_recovered_log_goes_on_with_what_runs_once_it_is_adopted() {
-    let mut scene = Scene::serving();
-    let data = scene.platform.data(Role::Server).display().to_string();
-    let before = scene.two();
-    let load = scene.load();
-    scene.platform.kill_hard(Role::Server);
+fn fm_b_recovered_log_adopts_running_instances() {
+    let mut app = DeployedApp::serving();
+    let data = app.platform.data(Role::Server).display().to_string();
+    let before = app.two();
+    let load = app.load();
+    app.platform.kill_hard(Role::Server);
     let recover = ["cluster", "recover", "--data-dir", &data, "--reason", "burnt", "--json"];
-    let explained = scene.done(&[&recover[..], &["--explain"]].concat());
+    let explained = app.done(&[&recover[..], &["--explain"]].concat());
     let token = explained["token"].as_str().expect("a token");
     let [one, two] = ACKNOWLEDGED;
-    scene.done(&[&recover[..], &["--confirm", token, "--acknowledge", one, "--acknowledge", two]].concat());
-    scene.platform.start_server().expect("the recovered server");
-    for row in scene.apart() {
+    app.done(&[&recover[..], &["--confirm", token, "--acknowledge", one, "--acknowledge", two]].concat());
+    app.platform.start_server().expect("the recovered server");
+    for row in app.apart() {
         assert_eq!((&row["stops"], &row["starts"]), (&Value::Array(vec![]), &Value::Array(vec![])), "{row}");
         assert_eq!(row["holds"]["event"], row["here"]["event"], "the same history so far: {row}");
     }
-    let done = scene.adopt();
+    let done = app.adopt();
     assert!(done["event"].as_u64().is_some(), "{done}");
-    scene.converged();
-    assert_eq!(processes(&scene.two()), processes(&before), "nothing was started or stopped");
+    app.converged();
+    assert_eq!(processes(&app.two()), processes(&before), "nothing was started or stopped");
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
-    let scaled = scene.cli(&["scale", "web=3", "--app", "demo"]);
+    let scaled = app.cli(&["scale", "web=3", "--app", "demo"]);
     assert_eq!(scaled.code, 0, "{scaled:?}");
-    assert_eq!(scene.platform.running().len(), 3, "plans are followed again");
-    scene.platform.stop().expect("an orderly end");
+    assert_eq!(app.platform.running().len(), 3, "plans are followed again");
+    app.platform.stop().expect("an orderly end");
 }

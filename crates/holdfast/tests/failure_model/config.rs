@@ -1,7 +1,7 @@
 //! CFG9 from inside of instances: the configuration that a manifest names, in files that change in place and
 //! are there when nothing else is.
 
-use super::{HOST, SOON, Scene, are_two, processes};
+use super::{DeployedApp, HOST, SOON, are_two, processes};
 use holdfast_testkit::{Cli, Manifest, Role, Running, wait_for};
 
 /// What one instance finds below `/run/config`.
@@ -9,7 +9,7 @@ fn found(running: &Running, path: &str) -> Option<String> {
     std::fs::read_to_string(format!("/proc/{}/root/run/config/{path}", running.main().pid)).ok()
 }
 
-impl Scene {
+impl DeployedApp {
     fn config(&self, arguments: &[&str]) -> Cli {
         self.platform.cli(&[&["config"], arguments].concat()).expect("an answer")
     }
@@ -34,35 +34,35 @@ impl Scene {
 }
 
 #[test]
-fn fm_cfg9_instances_have_their_configuration_in_place_and_after_a_power_cut_without_a_server() {
-    let mut scene = Scene::empty();
-    let refused = scene.apply_with_config();
+fn fm_cfg9_instance_config_survives_power_cut_offline() {
+    let mut app = DeployedApp::empty();
+    let refused = app.apply_with_config();
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.stderr.contains("there is no namespace shop/prod"), "{refused:?}");
     for namespace in ["shop", "shop/prod"] {
-        scene.config(&["namespaces", "create", namespace]).executed().expect("a namespace");
+        app.config(&["namespaces", "create", namespace]).executed().expect("a namespace");
     }
-    scene.config(&["set", "shop", "greeting=hello"]).executed().expect("written");
-    scene.apply_with_config().executed().expect("deployed");
-    let before = processes(&scene.both_greet("hello"));
-    scene.config(&["set", "shop/prod", "greeting=good day"]).executed().expect("written");
-    let running = scene.both_greet("good day");
+    app.config(&["set", "shop", "greeting=hello"]).executed().expect("written");
+    app.apply_with_config().executed().expect("deployed");
+    let before = processes(&app.both_greet("hello"));
+    app.config(&["set", "shop/prod", "greeting=good day"]).executed().expect("written");
+    let running = app.both_greet("good day");
     assert_eq!(processes(&running), before, "nothing was restarted");
     let all = found(&running[0], "shop.prod/values.json").expect("one document");
     assert_eq!(all, "{\n  \"greeting\": \"good day\"\n}\n");
 
-    scene.platform.kill_hard(Role::Server);
-    scene.platform.kill_hard(Role::Agent);
-    assert_eq!(processes(&scene.both_greet("good day")), before, "instances need neither");
-    scene.platform.start_agent().expect("the agent, without a server");
-    assert_eq!(processes(&scene.both_greet("good day")), before, "adopted");
-    scene.platform.cut_power().expect("nothing left");
-    scene.platform.start_agent().expect("the agent, without a server");
-    let again = processes(&scene.both_greet("good day"));
+    app.platform.kill_hard(Role::Server);
+    app.platform.kill_hard(Role::Agent);
+    assert_eq!(processes(&app.both_greet("good day")), before, "instances need neither");
+    app.platform.start_agent().expect("the agent, without a server");
+    assert_eq!(processes(&app.both_greet("good day")), before, "adopted");
+    app.platform.cut_power().expect("nothing left");
+    app.platform.start_agent().expect("the agent, without a server");
+    let again = processes(&app.both_greet("good day"));
     assert_ne!(again, before, "they are new processes");
 
-    scene.platform.start_server().expect("the server again");
-    scene.config(&["set", "shop/prod", "greeting=good night"]).executed().expect("written");
-    assert_eq!(processes(&scene.both_greet("good night")), again, "a server that is back restarts nothing");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.start_server().expect("the server again");
+    app.config(&["set", "shop/prod", "greeting=good night"]).executed().expect("written");
+    assert_eq!(processes(&app.both_greet("good night")), again, "a server that is back restarts nothing");
+    app.platform.stop().expect("an orderly end");
 }

@@ -1,12 +1,12 @@
 //! Guarded acts beyond the cluster, on real processes: what is deleted stops and is routed no more, what
 //! is not goes on, and a node that is disabled is empty.
 
-use super::{HOST, SOON, Scene, counted, processes};
+use super::{DeployedApp, HOST, SOON, counted, processes};
 use holdfast_testkit::{Load, Manifest, Role, Routes, Running, Target, free_ports, get_blocking, wait_for};
 use serde_json::Value;
 use std::{collections::BTreeSet, time::Duration};
 
-impl Scene {
+impl DeployedApp {
     /// Explains an act and confirms it as a script does.
     fn confirmed(&self, act: &[&str]) -> Value {
         let run = |more: &[&str]| self.platform.cli(&[act, more].concat()).expect("an answer");
@@ -39,30 +39,30 @@ fn ids(running: &[Running]) -> BTreeSet<String> {
 }
 
 #[test]
-fn what_is_deleted_stops_and_answers_no_more_and_another_app_is_untouched() {
-    let mut scene = Scene::serving();
-    let first = ids(&scene.two());
-    let image = format!("oci:{}:v1", scene.layout.display());
+fn deletion_stops_app_and_leaves_others_running() {
+    let mut app = DeployedApp::serving();
+    let first = ids(&app.two());
+    let image = format!("oci:{}:v1", app.layout.display());
     let [port] = free_ports().expect("a port");
     let other = Manifest { image: &image, host: "other.example", tcp: port, replicas: 1 };
     let other = other.text().replace("app = \"demo\"", "app = \"other\"");
-    scene.platform.apply(&other).expect("an answer").executed().expect("another app");
+    app.platform.apply(&other).expect("an answer").executed().expect("another app");
     let kept: Vec<Running> =
-        scene.running(3).into_iter().filter(|one| !first.contains(&one.instance)).collect();
+        app.running(3).into_iter().filter(|one| !first.contains(&one.instance)).collect();
     let untouched = processes(&kept);
     let route = Target::plain(port);
-    wait_for("the other app to answer", SOON, || scene.is_answered(&route).then_some(())).expect("answered");
+    wait_for("the other app to answer", SOON, || app.is_answered(&route).then_some(())).expect("answered");
     let load = Load::start(&Routes { tls: route.clone(), tcp: route.clone() }).expect("a load");
 
-    let done = scene.confirmed(&["apps", "delete", "demo", "--reason", "over"]);
+    let done = app.confirmed(&["apps", "delete", "demo", "--reason", "over"]);
     assert!(done["event"].as_u64().is_some(), "{done}");
-    for target in [&scene.routes.tls, &scene.routes.tcp] {
-        wait_for("a route that is gone", SOON, || (!scene.is_answered(target)).then_some(())).expect("gone");
+    for target in [&app.routes.tls, &app.routes.tcp] {
+        wait_for("a route that is gone", SOON, || (!app.is_answered(target)).then_some(())).expect("gone");
     }
-    let left = scene.running(1);
+    let left = app.running(1);
     assert_eq!(processes(&left), untouched, "the other app runs as before");
     wait_for("nothing of it to be left", SOON, || {
-        let nodes = scene.platform.cli(&["nodes", "list", "--json"]).ok()?.json().ok()?;
+        let nodes = app.platform.cli(&["nodes", "list", "--json"]).ok()?.json().ok()?;
         let used = nodes
             .as_array()?
             .iter()
@@ -71,8 +71,8 @@ fn what_is_deleted_stops_and_answers_no_more_and_another_app_is_untouched() {
         used.contains(&"64Mi").then_some(())
     })
     .expect("the memory given back");
-    assert_eq!(scene.platform.cli(&["status", "--app", "demo"]).expect("an answer").code, 4);
-    let events = scene.platform.cli(&["events", "--limit", "500", "--json"]).expect("an answer").stdout;
+    assert_eq!(app.platform.cli(&["status", "--app", "demo"]).expect("an answer").code, 4);
+    let events = app.platform.cli(&["events", "--limit", "500", "--json"]).expect("an answer").stdout;
     for kind in ["environment.deleted", "app.deleted", "route.removed"] {
         assert!(events.contains(kind), "{kind} stays in the log");
     }
@@ -81,49 +81,48 @@ fn what_is_deleted_stops_and_answers_no_more_and_another_app_is_untouched() {
     drop(load);
 
     // Its name and its routes are free.
-    scene.apply(&image).expect("an answer").executed().expect("deployed anew");
-    scene.answered();
-    assert!(ids(&scene.running(3)).is_disjoint(&first));
-    assert!(scene.routes.tls.tls.is_some(), "{HOST} is asked for by name");
-    scene.platform.stop().expect("an orderly end");
+    app.apply(&image).expect("an answer").executed().expect("deployed anew");
+    app.answered();
+    assert!(ids(&app.running(3)).is_disjoint(&first));
+    assert!(app.routes.tls.tls.is_some(), "{HOST} is asked for by name");
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn a_disabled_node_stops_what_it_has_until_it_is_activated() {
-    let mut scene = Scene::serving();
-    let before = ids(&scene.two());
-    let nodes = scene.platform.cli(&["nodes", "list", "--json"]).expect("an answer").json().expect("JSON");
+fn disabled_node_stops_instances_until_activated() {
+    let mut app = DeployedApp::serving();
+    let before = ids(&app.two());
+    let nodes = app.platform.cli(&["nodes", "list", "--json"]).expect("an answer").json().expect("JSON");
     let runs = |row: &&Value| row["roles"].as_array().is_some_and(|roles| roles.contains(&"agent".into()));
     let node = nodes.as_array().and_then(|rows| rows.iter().find(runs)).expect("an agent");
     let name = node["name"].as_str().expect("a name").to_owned();
     // A server that is killed after it explained knows the token no more.
     let disable = ["nodes", "disable", &name];
-    let explained =
-        scene.platform.cli(&[&disable[..], &["--explain", "--json"]].concat()).expect("an answer");
+    let explained = app.platform.cli(&[&disable[..], &["--explain", "--json"]].concat()).expect("an answer");
     let token = explained.json().expect("JSON")["token"].as_str().expect("a token").to_owned();
-    scene.platform.kill_hard(Role::Server);
-    scene.platform.start_server().expect("the server again");
-    let late = scene.platform.cli(&[&disable[..], &["--confirm", &token]].concat()).expect("an answer");
+    app.platform.kill_hard(Role::Server);
+    app.platform.start_server().expect("the server again");
+    let late = app.platform.cli(&[&disable[..], &["--confirm", &token]].concat()).expect("an answer");
     assert_eq!(late.code, 5, "{late:?}");
-    assert_eq!(ids(&scene.two()), before, "nothing was done");
+    assert_eq!(ids(&app.two()), before, "nothing was done");
 
-    scene.confirmed(&disable);
-    scene.running(0);
-    let early = scene.platform.cli(&["nodes", "drain", &name]).expect("an answer");
+    app.confirmed(&disable);
+    app.running(0);
+    let early = app.platform.cli(&["nodes", "drain", &name]).expect("an answer");
     assert_eq!(early.code, 5, "{early:?}");
-    scene.platform.cli(&["nodes", "activate", &name]).expect("an answer").executed().expect("activated");
-    assert!(ids(&scene.running(2)).is_disjoint(&before));
-    scene.converged();
-    scene.confirmed(&disable);
-    scene.running(0);
+    app.platform.cli(&["nodes", "activate", &name]).expect("an answer").executed().expect("activated");
+    assert!(ids(&app.running(2)).is_disjoint(&before));
+    app.converged();
+    app.confirmed(&disable);
+    app.running(0);
     wait_for("the node to be removed", SOON, || {
         let remove = ["nodes", "remove", &name, "--explain", "--json"];
-        let explained = scene.platform.cli(&remove).ok()?;
+        let explained = app.platform.cli(&remove).ok()?;
         (explained.code == 0).then_some(())
     })
     .expect("nothing is left there");
-    scene.confirmed(&["nodes", "remove", &name]);
-    let nodes = scene.platform.cli(&["nodes", "list"]).expect("an answer");
+    app.confirmed(&["nodes", "remove", &name]);
+    let nodes = app.platform.cli(&["nodes", "list"]).expect("an answer");
     assert!(!nodes.stdout.contains(&name), "{nodes:?}");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("an orderly end");
 }

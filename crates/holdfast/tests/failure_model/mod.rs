@@ -8,9 +8,9 @@
 mod adopt;
 mod config;
 mod deletion;
+mod dns_and_relay;
 mod egress;
 mod logs;
-mod names;
 mod secrets;
 
 use holdfast_testkit::{
@@ -29,7 +29,7 @@ const HOST: &str = "shop.example";
 const SOON: Duration = Duration::from_secs(40);
 
 /// A platform with version 1 deployed and served, in a directory of its own.
-struct Scene {
+struct DeployedApp {
     platform: Platform,
     routes: Routes,
     layout: PathBuf,
@@ -45,7 +45,7 @@ fn images(dir: &Path) -> (PathBuf, Authority) {
     (layout, authority)
 }
 
-impl Scene {
+impl DeployedApp {
     /// Everything runs; nothing is deployed.
     fn empty() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-fm-").tempdir().expect("a directory");
@@ -59,12 +59,12 @@ impl Scene {
 
     /// Version 1 with two instances is deployed and served.
     fn serving() -> Self {
-        let scene = Self::empty();
-        let image = format!("oci:{}:v1", scene.layout.display());
-        scene.apply(&image).expect("an answer").executed().expect("version 1 deployed");
-        scene.answered();
-        scene.converged();
-        scene
+        let app = Self::empty();
+        let image = format!("oci:{}:v1", app.layout.display());
+        app.apply(&image).expect("an answer").executed().expect("version 1 deployed");
+        app.answered();
+        app.converged();
+        app
     }
 
     fn apply(&self, image: &str) -> Outcome<Cli> {
@@ -146,87 +146,87 @@ fn meanwhile(seconds: u64) {
 
 #[test]
 fn fm_a_edge_serves_while_server_is_dead() {
-    let mut scene = Scene::serving();
-    let before = processes(&scene.two());
-    let load = scene.load();
-    scene.platform.kill_hard(Role::Server);
+    let mut app = DeployedApp::serving();
+    let before = processes(&app.two());
+    let load = app.load();
+    app.platform.kill_hard(Role::Server);
     meanwhile(5);
-    let refused = scene.platform.cli(&["scale", "web=3", "--app", "demo"]).expect("an answer");
+    let refused = app.platform.cli(&["scale", "web=3", "--app", "demo"]).expect("an answer");
     assert_eq!(refused.code, 6, "a write without a server is certainly not executed: {refused:?}");
-    scene.platform.start_server().expect("the server again");
-    scene.converged();
+    app.platform.start_server().expect("the server again");
+    app.converged();
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
     assert!(tally.requests > 500, "{tally:?}");
-    assert_eq!(processes(&scene.two()), before, "nothing in the data plane was restarted");
-    let scaled = scene.platform.cli(&["scale", "web=1", "--app", "demo"]).expect("an answer");
+    assert_eq!(processes(&app.two()), before, "nothing in the data plane was restarted");
+    let scaled = app.platform.cli(&["scale", "web=1", "--app", "demo"]).expect("an answer");
     scaled.executed().expect("writes work again");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn fm_a_crashed_instance_is_restarted_while_server_is_dead() {
-    let mut scene = Scene::serving();
-    let load = scene.load();
-    scene.platform.kill_hard(Role::Server);
-    let cut = scene.kill_one();
+fn fm_a_crashed_instance_restarts_without_server() {
+    let mut app = DeployedApp::serving();
+    let load = app.load();
+    app.platform.kill_hard(Role::Server);
+    let cut = app.kill_one();
     let tally = counted(&load);
     assert!(tally.failed <= cut, "{cut} connections were open on the instance: {tally:?}");
     meanwhile(1);
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "afterwards all is well: {tally:?}");
-    scene.platform.start_server().expect("the server again");
-    scene.converged();
-    scene.platform.stop().expect("an orderly end");
+    app.platform.start_server().expect("the server again");
+    app.converged();
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn fm_a2_everything_returns_from_plans_on_disk_after_a_power_cut() {
-    let mut scene = Scene::serving();
-    let before = scene.two();
-    scene.platform.cut_power().expect("nothing left");
-    assert!(scene.platform.running().is_empty());
-    scene.platform.start_agent().expect("the agent, without a server");
-    scene.platform.start_edge().expect("the edge, without a server");
-    scene.answered();
-    let after = scene.two();
+fn fm_a2_cached_plans_restore_workloads_after_power_cut() {
+    let mut app = DeployedApp::serving();
+    let before = app.two();
+    app.platform.cut_power().expect("nothing left");
+    assert!(app.platform.running().is_empty());
+    app.platform.start_agent().expect("the agent, without a server");
+    app.platform.start_edge().expect("the edge, without a server");
+    app.answered();
+    let after = app.two();
     let ids = |running: &[Running]| running.iter().map(|one| one.instance.clone()).collect::<Vec<_>>();
     assert_eq!(ids(&after), ids(&before), "the same instances, as new processes");
-    let load = scene.load();
+    let load = app.load();
     meanwhile(2);
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
-    scene.platform.start_server().expect("the server, later");
-    scene.converged();
-    assert_eq!(processes(&scene.two()), processes(&after), "a late server restarts nothing");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.start_server().expect("the server, later");
+    app.converged();
+    assert_eq!(processes(&app.two()), processes(&after), "a late server restarts nothing");
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn fm_c_a_view_is_rebuilt_from_the_log_and_equal() {
-    let mut scene = Scene::serving();
-    let load = scene.load();
-    let listed = scene.platform.cli(&["views", "list", "--json"]).expect("an answer");
+fn fm_c_view_rebuilt_from_log_is_identical() {
+    let mut app = DeployedApp::serving();
+    let load = app.load();
+    let listed = app.platform.cli(&["views", "list", "--json"]).expect("an answer");
     let listed = listed.executed().expect("the views").json().expect("JSON");
     let names: Vec<&str> = rows(&listed).iter().filter_map(|row| row["name"].as_str()).collect();
     assert!(!names.is_empty(), "{listed}");
     for name in names {
-        let said = scene.platform.cli(&["views", "rebuild", name, "--json"]).expect("an answer");
-        let said = said.executed().expect("a rebuilt view").json().expect("JSON");
-        for row in rows(&said) {
+        let output = app.platform.cli(&["views", "rebuild", name, "--json"]).expect("an answer");
+        let output = output.executed().expect("a rebuilt view").json().expect("JSON");
+        for row in rows(&output) {
             assert_eq!(row["equal"], true, "{row}");
             assert_eq!(row["before"], row["after"], "{row}");
             assert!(row["events"].as_u64().is_some_and(|events| events > 0), "folded from events: {row}");
         }
     }
     // Appends go on, and what they change is seen.
-    let scaled = scene.platform.cli(&["scale", "web=3", "--app", "demo"]).expect("an answer");
+    let scaled = app.platform.cli(&["scale", "web=3", "--app", "demo"]).expect("an answer");
     scaled.executed().expect("a write after the rebuild");
-    scene.converged();
-    assert_eq!(scene.platform.running().len(), 3);
+    app.converged();
+    assert_eq!(app.platform.running().len(), 3);
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("an orderly end");
 }
 
 /// The rows of an answer that is one row, a list of them, or a page.
@@ -239,58 +239,58 @@ fn rows(answer: &serde_json::Value) -> Vec<&serde_json::Value> {
 
 #[test]
 fn fm_e2_a_killed_edge_serves_from_disk_without_a_server() {
-    let mut scene = Scene::serving();
-    let before = processes(&scene.two());
-    scene.platform.kill_hard(Role::Server);
-    scene.platform.kill_hard(Role::Edge);
-    let gone = get_blocking(&scene.routes.tls, "/", Duration::from_secs(2));
+    let mut app = DeployedApp::serving();
+    let before = processes(&app.two());
+    app.platform.kill_hard(Role::Server);
+    app.platform.kill_hard(Role::Edge);
+    let gone = get_blocking(&app.routes.tls, "/", Duration::from_secs(2));
     assert!(gone.is_err(), "no edge, no public traffic");
     let start = Instant::now();
-    scene.platform.start_edge().expect("the edge, without a server");
-    scene.answered();
+    app.platform.start_edge().expect("the edge, without a server");
+    app.answered();
     let took = start.elapsed();
     assert!(took < Duration::from_secs(5), "an edge serves from disk at once, and this took {took:?}");
-    let load = scene.load();
+    let load = app.load();
     meanwhile(2);
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
-    assert_eq!(processes(&scene.two()), before, "instances never noticed");
-    scene.platform.start_server().expect("the server, later");
-    let image = format!("oci:{}:v2", scene.layout.display());
-    scene.apply(&image).expect("an answer").executed().expect("the edge catches up: version 2 is deployed");
+    assert_eq!(processes(&app.two()), before, "instances never noticed");
+    app.platform.start_server().expect("the server, later");
+    let image = format!("oci:{}:v2", app.layout.display());
+    app.apply(&image).expect("an answer").executed().expect("the edge catches up: version 2 is deployed");
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
     assert!(tally.versions.contains_key("v2"), "{tally:?}");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn fm_g_a_killed_agent_adopts_what_runs_and_restarts_nothing() {
-    let mut scene = Scene::serving();
-    let before = scene.two();
-    let load = scene.load();
-    scene.platform.kill_hard(Role::Agent);
+fn fm_g_restarted_agent_adopts_running_instances() {
+    let mut app = DeployedApp::serving();
+    let before = app.two();
+    let load = app.load();
+    app.platform.kill_hard(Role::Agent);
     meanwhile(3);
-    assert_eq!(processes(&scene.two()), processes(&before), "instances live without their agent");
-    scene.platform.start_agent().expect("the agent again");
-    scene.converged();
+    assert_eq!(processes(&app.two()), processes(&before), "instances live without their agent");
+    app.platform.start_agent().expect("the agent again");
+    app.converged();
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
-    assert_eq!(processes(&scene.two()), processes(&before), "adopted, not restarted");
+    assert_eq!(processes(&app.two()), processes(&before), "adopted, not restarted");
     // Adopted means watched: an instance that dies now is started again.
-    let cut = scene.kill_one();
+    let cut = app.kill_one();
     let tally = counted(&load);
     assert!(tally.failed <= cut, "{cut} connections were open on the instance: {tally:?}");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn fm_k_without_a_registry_cached_images_deploy_and_others_wait() {
-    let scene = Scene::empty();
-    let mut platform = scene.platform;
-    let mut registry = Registry::start(scene.dir.path()).expect("a registry");
-    let first = registry.push(&scene.layout, "v1", "shop").expect("a push");
-    let second = registry.push(&scene.layout, "v2", "shop").expect("a push");
+fn fm_k_only_cached_images_deploy_without_registry() {
+    let app = DeployedApp::empty();
+    let mut platform = app.platform;
+    let mut registry = Registry::start(app.dir.path()).expect("a registry");
+    let first = registry.push(&app.layout, "v1", "shop").expect("a push");
+    let second = registry.push(&app.layout, "v2", "shop").expect("a push");
     let port = platform.tcp_port();
     let text = |image| Manifest { image, host: HOST, tcp: port, replicas: 2 }.text();
     platform.apply(&text(&first)).expect("an answer").executed().expect("version 1 deployed");
@@ -315,13 +315,13 @@ fn fm_k_without_a_registry_cached_images_deploy_and_others_wait() {
         rows.contains("image_unavailable").then_some(())
     })
     .expect("the reason");
-    let answer = get_blocking(&scene.routes.tcp, "/version", Duration::from_secs(3)).expect("version 1");
+    let answer = get_blocking(&app.routes.tcp, "/version", Duration::from_secs(3)).expect("version 1");
     assert_eq!(answer.body, b"v1\n");
 
     // The registry is back; recovery is automatic.
     registry.resume().expect("the registry again");
     wait_for("version 2 to answer", SOON, || {
-        let answer = get_blocking(&scene.routes.tcp, "/version", Duration::from_secs(3)).ok()?;
+        let answer = get_blocking(&app.routes.tcp, "/version", Duration::from_secs(3)).ok()?;
         (answer.body == b"v2\n").then_some(())
     })
     .expect("the deploy to go on by itself");

@@ -1,7 +1,7 @@
 //! Secrets on real processes: a rotation that stops half way, a node that cannot have them, and a whole run
 //! after which every byte that is left is searched.
 
-use super::{HOST, SOON, Scene, are_two, counted, meanwhile};
+use super::{DeployedApp, HOST, SOON, are_two, counted, meanwhile};
 use holdfast_testkit::{Cli, Manifest, Receiver, Role, Running, wait_for};
 use serde_json::Value;
 use std::{
@@ -18,14 +18,14 @@ fn given(running: &Running) -> Option<String> {
     fs::read_to_string(file).ok()
 }
 
-impl Scene {
+impl DeployedApp {
     fn run(&self, arguments: &[&str]) -> Cli {
         self.platform.cli(arguments).expect("an answer")
     }
 
     fn json(&self, arguments: &[&str]) -> Value {
-        let said = self.run(&[arguments, &["--app", "demo", "--json"]].concat());
-        said.executed().expect("executed").json().expect("JSON")
+        let output = self.run(&[arguments, &["--app", "demo", "--json"]].concat());
+        output.executed().expect("executed").json().expect("JSON")
     }
 
     /// Sets one secret, whose value is read from a file outside of everything that is searched.
@@ -75,81 +75,81 @@ impl Scene {
 }
 
 #[test]
-fn fm_i1_a_rotation_that_stops_half_way_leaves_mixed_versions_shown_and_goes_on_or_back() {
-    let mut scene = Scene::serving();
-    scene.set("API_KEY", "first", &[]).executed().expect("set and carried");
-    scene.both_find("API_KEY='first'\n");
-    scene.converged();
-    let load = scene.load();
-    scene.rotate_half_way("first", "second");
-    scene.platform.start_server().expect("the server again");
-    scene.platform.start_agent().expect("the agent again");
+fn fm_i1_interrupted_rotation_resumes_or_rolls_back() {
+    let mut app = DeployedApp::serving();
+    app.set("API_KEY", "first", &[]).executed().expect("set and carried");
+    app.both_find("API_KEY='first'\n");
+    app.converged();
+    let load = app.load();
+    app.rotate_half_way("first", "second");
+    app.platform.start_server().expect("the server again");
+    app.platform.start_agent().expect("the agent again");
     // No rollout is requested.
-    scene.both_find("API_KEY='second'\n");
-    scene.converged();
+    app.both_find("API_KEY='second'\n");
+    app.converged();
 
-    scene.rotate_half_way("second", "third");
+    app.rotate_half_way("second", "third");
     meanwhile(1);
-    scene.platform.start_server().expect("the server again");
-    let listed = scene.json(&["secrets", "list"]);
+    app.platform.start_server().expect("the server again");
+    let listed = app.json(&["secrets", "list"]);
     let versions: Vec<&Value> =
         listed["instances"].as_array().expect("instances").iter().map(|one| &one["version"]).collect();
     assert!(versions.contains(&&Value::from(2)) && versions.contains(&&Value::from(3)), "{listed}");
-    let explained = scene.run(&["explain", "--app", "demo"]).executed().expect("explained");
+    let explained = app.run(&["explain", "--app", "demo"]).executed().expect("explained");
     assert!(explained.stdout.contains("version 2 on"), "{explained:?}");
 
-    scene.run(&["secrets", "rollback", "--app", "demo", "--no-wait"]).executed().expect("taken back");
-    scene.platform.start_agent().expect("the agent again");
-    scene.both_find("API_KEY='second'\n");
-    scene.converged();
-    let listed = scene.json(&["secrets", "list"]);
+    app.run(&["secrets", "rollback", "--app", "demo", "--no-wait"]).executed().expect("taken back");
+    app.platform.start_agent().expect("the agent again");
+    app.both_find("API_KEY='second'\n");
+    app.converged();
+    let listed = app.json(&["secrets", "list"]);
     assert_eq!(listed["version"], 4, "{listed}");
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn fm_i2_secrets_that_cannot_be_had_hold_up_that_instance_by_name_and_nothing_else() {
-    let mut scene = Scene::serving();
-    scene.set("API_KEY", "first", &[]).executed().expect("set and carried");
-    scene.both_find("API_KEY='first'\n");
-    scene.converged();
+fn fm_i2_unavailable_secret_blocks_only_its_instance() {
+    let mut app = DeployedApp::serving();
+    app.set("API_KEY", "first", &[]).executed().expect("set and carried");
+    app.both_find("API_KEY='first'\n");
+    app.converged();
 
     // The server comes back with another master key, and the agent's copy is not what it was.
-    scene.platform.kill_hard(Role::Server);
-    let own = scene.platform.data(Role::Server).join("master.key");
+    app.platform.kill_hard(Role::Server);
+    let own = app.platform.data(Role::Server).join("master.key");
     let right = fs::read(&own).expect("made at the first start");
     fs::write(&own, "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n").expect("another key");
-    scene.platform.start_server().expect("the server, without the right key");
-    let refused = scene.set("API_KEY", "second", &[]);
+    app.platform.start_server().expect("the server, without the right key");
+    let refused = app.set("API_KEY", "second", &[]);
     assert!(refused.code == 6 && refused.stderr.contains("master key"), "{refused:?}");
-    let sealed = scene.platform.data(Role::Agent).join("sealed");
+    let sealed = app.platform.data(Role::Agent).join("sealed");
     let copies = fs::read_dir(&sealed).expect("listed").flatten().map(|entry| entry.path());
     copies
         .filter(|path| !path.ends_with("key"))
         .for_each(|path| fs::write(path, "damaged").expect("damaged"));
-    let [victim, other] = <[Running; 2]>::try_from(scene.two()).expect("two run");
+    let [victim, other] = <[Running; 2]>::try_from(app.two()).expect("two run");
     victim.main().kill(libc::SIGKILL);
     wait_for("the reason by its name", SOON, || {
-        let rows = scene.json(&["ps"]);
+        let rows = app.json(&["ps"]);
         let rows = rows.as_array()?.iter();
         let mut own = rows.filter(|row| row["id"] == victim.instance.as_str());
         own.any(|row| row["reason"] == "secrets_injection_failed").then_some(())
     })
     .expect("said");
-    let running = scene.platform.running();
+    let running = app.platform.running();
     assert!(running.iter().any(|one| one.main() == other.main()), "the other runs on");
-    scene.answered();
+    app.answered();
 
     // With the right key everything recovers without a restart.
     fs::write(&own, right).expect("the right key");
-    scene.both_find("API_KEY='first'\n");
-    let row = scene.json(&["ps"]);
+    app.both_find("API_KEY='first'\n");
+    let row = app.json(&["ps"]);
     let restarts = row.as_array().expect("rows").iter().find(|row| row["id"] == victim.instance.as_str());
     assert_eq!(restarts.expect("it is there")["restarts"], 1, "it waited and did not crash again: {row}");
-    scene.converged();
-    scene.platform.stop().expect("an orderly end");
+    app.converged();
+    app.platform.stop().expect("an orderly end");
 }
 
 /// Every form in which a value could have been left: as it is, as hexadecimal digits, and as base64 wherever it
@@ -206,7 +206,7 @@ fn leaks(dir: &Path, forms: &[Vec<u8>]) -> (usize, Vec<PathBuf>) {
 }
 
 /// What the platform says of itself: not one answer has a value in it.
-fn told(scene: &Scene, forms: &[Vec<u8>]) {
+fn told(app: &DeployedApp, forms: &[Vec<u8>]) {
     for what in [
         &["events", "--json", "--limit", "500"][..],
         &["audit", "--all", "--json"],
@@ -222,13 +222,13 @@ fn told(scene: &Scene, forms: &[Vec<u8>]) {
         &["config", "export", "shop", "-"],
         &["webhooks", "deliveries", "ears", "--json"],
     ] {
-        let said = scene.run(what).executed().expect("an answer");
-        assert!(said.stdout.len() > 2, "{what:?} says something: {said:?}");
-        assert!(!holds(said.stdout.as_bytes(), forms), "{what:?}: {}", said.stdout);
-        assert!(!holds(said.stderr.as_bytes(), forms), "{what:?}: {}", said.stderr);
+        let output = app.run(what).executed().expect("an answer");
+        assert!(output.stdout.len() > 2, "{what:?} says something: {output:?}");
+        assert!(!holds(output.stdout.as_bytes(), forms), "{what:?}: {}", output.stdout);
+        assert!(!holds(output.stderr.as_bytes(), forms), "{what:?}: {}", output.stderr);
     }
     for role in [Role::Server, Role::Agent, Role::Edge] {
-        let at = scene.platform.figures_at(role);
+        let at = app.platform.figures_at(role);
         let figures =
             holdfast_testkit::get_plain(&at, "/metrics", std::time::Duration::from_secs(5)).expect("figures");
         assert_eq!(figures.status, 200, "{role:?}");
@@ -237,39 +237,39 @@ fn told(scene: &Scene, forms: &[Vec<u8>]) {
 }
 
 /// Every event that a log on disk holds, as JSON: its files may be compressed.
-fn exported(scene: &Scene, data: &Path) -> Vec<u8> {
-    let to = scene.dir.path().join("events.jsonl");
+fn exported(app: &DeployedApp, data: &Path) -> Vec<u8> {
+    let to = app.dir.path().join("events.jsonl");
     let (data, text) = (data.display().to_string(), to.display().to_string());
-    scene.run(&["log", "export", "--data-dir", &data, "-o", &text]).executed().expect("exported");
+    app.run(&["log", "export", "--data-dir", &data, "-o", &text]).executed().expect("exported");
     let events = fs::read(&to).expect("events");
     fs::remove_file(&to).expect("it is there");
     assert!(events.windows(7).any(|part| part == b"API_KEY"), "names are no secret");
     events
 }
 
-impl Scene {
+impl DeployedApp {
     /// Nothing is deployed; whatever could hold a secret is there: backups, configuration, and a webhook that is
     /// told of it.
     fn told_of_everything() -> (Self, Receiver) {
-        let mut scene = Self::empty();
-        let key = scene.dir.path().join("backup.key");
+        let mut app = Self::empty();
+        let key = app.dir.path().join("backup.key");
         fs::write(&key, "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n").expect("a key");
         fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("a mode");
-        let (backups, key) = (scene.backups().display().to_string(), key.display().to_string());
-        fs::create_dir(scene.backups()).expect("a directory");
-        scene.platform.kill_hard(Role::Server);
+        let (backups, key) = (app.backups().display().to_string(), key.display().to_string());
+        fs::create_dir(app.backups()).expect("a directory");
+        app.platform.kill_hard(Role::Server);
         let flags = ["--backup-to", &backups, "--backup-key-file", &key, "--webhook-allow", "127.0.0.0/8"];
-        scene.platform.serve_with(&flags);
-        scene.platform.start_server().expect("the server, with backups");
+        app.platform.serve_with(&flags);
+        app.platform.start_server().expect("the server, with backups");
         let ears = TcpListener::bind("127.0.0.1:0").expect("a port");
         let ears = Receiver::start(ears).expect("a receiver");
         for line in [
             &["config", "namespaces", "create", "shop", "--direct", "yes"][..],
             &["webhooks", "create", "ears", &ears.url()],
         ] {
-            scene.run(line).executed().expect("made");
+            app.run(line).executed().expect("made");
         }
-        (scene, ears)
+        (app, ears)
     }
 
     fn backups(&self) -> PathBuf {
@@ -302,86 +302,86 @@ const CONFIGURED: [&str; 3] = ["kz7Q-config-one-x84", "kz7Q-config-two-x85", "kz
 
 /// Sets, deploys, rotates, goes back, reveals, backs up, and is refused; then the power is cut, and everything
 /// returns.
-fn a_whole_run(scene: &mut Scene) {
-    CONFIGURED[..2].iter().for_each(|value| scene.configure("set", value));
-    scene.configure("draft", CONFIGURED[2]);
-    scene.require("API_KEY");
+fn a_whole_run(app: &mut DeployedApp) {
+    CONFIGURED[..2].iter().for_each(|value| app.configure("set", value));
+    app.configure("draft", CONFIGURED[2]);
+    app.require("API_KEY");
     let waits = wait_for("the deploy to say what it waits for", SOON, || {
-        let status = scene.json(&["status"]);
+        let status = app.json(&["status"]);
         status["why"].to_string().contains("holdfast secrets set API_KEY").then_some(())
     });
     waits.expect("said");
-    assert!(scene.platform.running().is_empty(), "nothing runs without it");
-    scene.set("API_KEY", SECRETS[0], &[]).executed().expect("the deploy goes on");
-    scene.both_find(&format!("API_KEY='{}'\n", SECRETS[0]));
-    scene.set("API_KEY", SECRETS[1], &[]).executed().expect("rotated");
-    scene.both_find(&format!("API_KEY='{}'\n", SECRETS[1]));
-    scene.run(&["secrets", "rollback", "--app", "demo"]).executed().expect("back");
-    scene.both_find(&format!("API_KEY='{}'\n", SECRETS[0]));
+    assert!(app.platform.running().is_empty(), "nothing runs without it");
+    app.set("API_KEY", SECRETS[0], &[]).executed().expect("the deploy goes on");
+    app.both_find(&format!("API_KEY='{}'\n", SECRETS[0]));
+    app.set("API_KEY", SECRETS[1], &[]).executed().expect("rotated");
+    app.both_find(&format!("API_KEY='{}'\n", SECRETS[1]));
+    app.run(&["secrets", "rollback", "--app", "demo"]).executed().expect("back");
+    app.both_find(&format!("API_KEY='{}'\n", SECRETS[0]));
     // Requests that come to nothing are written down as well.
-    let unknown = scene.run(&["secrets", "set", &format!("API_KEY={}", SECRETS[2]), "--app", "nothing"]);
+    let unknown = app.run(&["secrets", "set", &format!("API_KEY={}", SECRETS[2]), "--app", "nothing"]);
     assert_ne!(unknown.code, 0, "{unknown:?}");
     for hidden in
         [&["secrets", "show", "API_KEY", "--app", "demo"][..], &["config", "get", "shop", "db/password"]]
     {
-        let hidden = scene.run(hidden);
+        let hidden = app.run(hidden);
         assert_eq!(hidden.code, 3, "not even an owner: {hidden:?}");
     }
     // Only the caller that reveals them sees them.
-    let rescuer = scene.rescuer();
-    assert_eq!(revealed(scene, &rescuer), [SECRETS[0], CONFIGURED[1]]);
-    scene.run(&["cluster", "snapshot"]).executed().expect("a snapshot");
-    scene.run(&["cluster", "backup"]).executed().expect("a backup");
-    wait_for("a backup", SOON, || fs::read_dir(scene.backups()).ok()?.next().map(drop)).expect("made");
-    scene.platform.cut_power().expect("nothing left");
-    scene.platform.start_agent().expect("the agent, without a server");
-    scene.platform.start_edge().expect("the edge, without a server");
-    scene.both_find(&format!("API_KEY='{}'\n", SECRETS[0]));
-    scene.platform.start_server().expect("the server, later");
-    scene.converged();
+    let rescuer = app.rescuer();
+    assert_eq!(revealed(app, &rescuer), [SECRETS[0], CONFIGURED[1]]);
+    app.run(&["cluster", "snapshot"]).executed().expect("a snapshot");
+    app.run(&["cluster", "backup"]).executed().expect("a backup");
+    wait_for("a backup", SOON, || fs::read_dir(app.backups()).ok()?.next().map(drop)).expect("made");
+    app.platform.cut_power().expect("nothing left");
+    app.platform.start_agent().expect("the agent, without a server");
+    app.platform.start_edge().expect("the edge, without a server");
+    app.both_find(&format!("API_KEY='{}'\n", SECRETS[0]));
+    app.platform.start_server().expect("the server, later");
+    app.converged();
 }
 
 /// `secrets_stay_home`: after a whole run no byte on disk, no event, no line, no figure, no difference, no message
 /// and no backup has a value in it.
 #[test]
-fn secrets_stay_home_through_a_whole_run() {
-    let (mut scene, ears) = Scene::told_of_everything();
-    a_whole_run(&mut scene);
+fn secrets_never_leak_during_full_run() {
+    let (mut app, ears) = DeployedApp::told_of_everything();
+    a_whole_run(&mut app);
     let forms: Vec<Vec<u8>> = SECRETS.iter().chain(&CONFIGURED).flat_map(|value| forms(value)).collect();
-    told(&scene, &forms);
+    told(&app, &forms);
     wait_for("the webhook to be told of two writes and a draft", SOON, || {
         (ears.messages().len() >= 3).then_some(())
     })
     .expect("told");
     let messages = serde_json::to_vec(&ears.messages()).expect("JSON");
     assert!(!holds(&messages, &forms));
-    scene.platform.kill_hard(Role::Server);
-    for events in [exported(&scene, &scene.platform.data(Role::Server)), scene.restored()] {
+    app.platform.kill_hard(Role::Server);
+    for events in [exported(&app, &app.platform.data(Role::Server)), app.restored()] {
         assert!(!holds(&events, &forms));
         assert!(holds(&[&events[..], &forms[0]].concat(), &forms), "one that was there would be found");
     }
-    let (searched, found) = leaks(scene.platform.dir(), &forms);
+    let (searched, found) = leaks(app.platform.dir(), &forms);
     assert!(searched > 20 && found.is_empty(), "{searched} files, and in these is a secret: {found:?}");
     // What searches does find what there is, in every form.
-    let leak = scene.platform.data(Role::Server).join("leak");
+    let leak = app.platform.data(Role::Server).join("leak");
     for form in &forms {
         fs::write(&leak, [&b"xx"[..], form, b"yy"].concat()).expect("written");
         assert!(holds(&fs::read(&leak).expect("there"), &forms));
     }
-    assert_eq!(leaks(scene.platform.dir(), &forms).1, [leak]);
-    scene.platform.stop().expect("an orderly end");
+    assert_eq!(leaks(app.platform.dir(), &forms).1, [leak]);
+    app.platform.stop().expect("an orderly end");
 }
 
 /// Reveals both kinds of secrets with a token that has the scope.
-fn revealed(scene: &Scene, token: &str) -> [String; 2] {
+fn revealed(app: &DeployedApp, token: &str) -> [String; 2] {
     [
         &["secrets", "show", "API_KEY", "--app", "demo"][..],
         &["config", "get", "shop", "db/password", "--reveal"],
     ]
-    .map(|line| scene.run(&[line, &["--token", token]].concat()).executed().expect("shown").stdout)
+    .map(|line| app.run(&[line, &["--token", token]].concat()).executed().expect("shown").stdout)
 }
 
-impl Scene {
+impl DeployedApp {
     /// A token that may be shown secrets.
     fn rescuer(&self) -> String {
         let create = ["tokens", "create", "rescue", "--role", "developer", "--scope", "secrets:reveal"];
@@ -392,22 +392,22 @@ impl Scene {
 
 /// Another master key than the one of the log: nothing opens, nothing is written, and nothing is lost.
 #[test]
-fn with_the_wrong_master_key_nothing_opens_and_with_the_right_one_everything_does() {
-    let mut scene = Scene::empty();
-    scene.run(&["config", "namespaces", "create", "shop", "--direct", "yes"]).executed().expect("made");
-    scene.configure("set", "second");
-    scene.require("API_KEY");
-    scene.set("API_KEY", "first", &["--no-wait"]).executed().expect("set");
-    let token = scene.rescuer();
-    assert_eq!(revealed(&scene, &token), ["first", "second"]);
+fn secrets_decrypt_only_with_correct_master_key() {
+    let mut app = DeployedApp::empty();
+    app.run(&["config", "namespaces", "create", "shop", "--direct", "yes"]).executed().expect("made");
+    app.configure("set", "second");
+    app.require("API_KEY");
+    app.set("API_KEY", "first", &["--no-wait"]).executed().expect("set");
+    let token = app.rescuer();
+    assert_eq!(revealed(&app, &token), ["first", "second"]);
 
-    let file = scene.platform.data(Role::Server).join("master.key");
+    let file = app.platform.data(Role::Server).join("master.key");
     let right = fs::read(&file).expect("made at the first start");
     for wrong in ["AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n", "no key\n"] {
-        scene.platform.kill_hard(Role::Server);
+        app.platform.kill_hard(Role::Server);
         fs::write(&file, wrong).expect("another key");
-        scene.platform.start_server().expect("what needs no key works");
-        let value = scene.dir.path().join("value").display().to_string();
+        app.platform.start_server().expect("what needs no key works");
+        let value = app.dir.path().join("value").display().to_string();
         for line in [
             &["secrets", "show", "API_KEY", "--app", "demo", "--token", &token][..],
             &["secrets", "set", "OTHER", "--file", &value, "--app", "demo"],
@@ -415,52 +415,52 @@ fn with_the_wrong_master_key_nothing_opens_and_with_the_right_one_everything_doe
             &["config", "get", "shop", "db/password", "--reveal", "--token", &token],
             &["config", "set", "shop", "db/password=third"],
         ] {
-            let refused = scene.run(line);
+            let refused = app.run(line);
             assert!(refused.code == 6 && refused.stderr.contains("master"), "{line:?}: {refused:?}");
         }
-        scene.run(&["config", "set", "shop", "db/pool=8"]).executed().expect("other values are written");
+        app.run(&["config", "set", "shop", "db/pool=8"]).executed().expect("other values are written");
     }
-    scene.platform.kill_hard(Role::Server);
+    app.platform.kill_hard(Role::Server);
     fs::write(&file, right).expect("the right key");
-    scene.platform.start_server().expect("the server");
-    assert_eq!(revealed(&scene, &token), ["first", "second"]);
-    scene.platform.stop().expect("an orderly end");
+    app.platform.start_server().expect("the server");
+    assert_eq!(revealed(&app, &token), ["first", "second"]);
+    app.platform.stop().expect("an orderly end");
 }
 
 #[test]
-fn the_master_key_is_changed_while_everything_runs_and_the_server_is_killed_in_the_middle() {
-    let mut scene = Scene::serving();
-    scene.set("API_KEY", "first", &[]).executed().expect("set and carried");
-    scene.run(&["config", "namespaces", "create", "shop", "--direct", "yes"]).executed().expect("made");
-    scene.configure("set", "second");
-    let token = scene.rescuer();
-    let load = scene.load();
+fn master_key_rotation_survives_server_kill() {
+    let mut app = DeployedApp::serving();
+    app.set("API_KEY", "first", &[]).executed().expect("set and carried");
+    app.run(&["config", "namespaces", "create", "shop", "--direct", "yes"]).executed().expect("made");
+    app.configure("set", "second");
+    let token = app.rescuer();
+    let load = app.load();
 
     // Two data keys, that of the environment and that of the cluster. One is wrapped anew when the server dies.
-    let file = scene.platform.data(Role::Server).join("master.key");
+    let file = app.platform.data(Role::Server).join("master.key");
     let old = fs::read_to_string(&file).expect("made at the first start");
     let new = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n";
     fs::write(&file, format!("{new}{old}")).expect("the new one in front");
-    scene.platform.kill_server_at("key.wrapped").expect("armed");
-    let cut = scene.run(&["secrets", "rotate-key"]);
+    app.platform.kill_server_at("key.wrapped").expect("armed");
+    let cut = app.run(&["secrets", "rotate-key"]);
     assert_ne!(cut.code, 0, "{cut:?}");
-    scene.platform.kill_hard(Role::Server);
-    scene.platform.start_server().expect("the server again");
-    assert_eq!(revealed(&scene, &token), ["first", "second"], "with both master keys");
-    let done = scene.json(&["secrets", "rotate-key"]);
+    app.platform.kill_hard(Role::Server);
+    app.platform.start_server().expect("the server again");
+    assert_eq!(revealed(&app, &token), ["first", "second"], "with both master keys");
+    let done = app.json(&["secrets", "rotate-key"]);
     assert_eq!((&done["keys"], &done["anew"]), (&Value::from(2), &Value::from(1)), "it went on: {done}");
 
     fs::write(&file, new).expect("the old one is away");
-    scene.platform.kill_hard(Role::Server);
-    scene.platform.start_server().expect("the server, with the new one alone");
-    assert_eq!(revealed(&scene, &token), ["first", "second"]);
+    app.platform.kill_hard(Role::Server);
+    app.platform.start_server().expect("the server, with the new one alone");
+    assert_eq!(revealed(&app, &token), ["first", "second"]);
     // Instances get theirs from the server, not from a copy.
-    let sealed = scene.platform.data(Role::Agent).join("sealed");
+    let sealed = app.platform.data(Role::Agent).join("sealed");
     let copies = fs::read_dir(&sealed).expect("listed").flatten().map(|entry| entry.path());
     copies.filter(|path| !path.ends_with("key")).for_each(|path| fs::remove_file(path).expect("removed"));
-    scene.run(&["restart", "--app", "demo"]).executed().expect("fresh instances");
-    scene.both_find("API_KEY='first'\n");
+    app.run(&["restart", "--app", "demo"]).executed().expect("fresh instances");
+    app.both_find("API_KEY='first'\n");
     let tally = counted(&load);
     assert_eq!(tally.failed, 0, "{tally:?}");
-    scene.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("an orderly end");
 }

@@ -85,14 +85,14 @@ fn command_of(next: &str, failed: &str) -> Option<Step> {
 }
 
 /// One server, and a directory with the files that the lines name.
-struct Scene {
+struct HintFixture {
     platform: Platform,
     path: String,
     work: PathBuf,
     _dir: tempfile::TempDir,
 }
 
-impl Scene {
+impl HintFixture {
     fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-hints-").tempdir().expect("a directory");
         let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
@@ -123,17 +123,18 @@ impl Scene {
         // A command that reads nothing has ended already.
         let _unread = child.stdin.take().expect("piped").write_all(input.as_bytes());
         let output = child.wait_with_output().expect("it ends");
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(said) } else { Err(format!("$ {line}\n{said}")) }
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(printed) } else { Err(format!("$ {line}\n{printed}")) }
     }
 
     /// Meets a problem, and gives the command of its next step.
     fn fails(&self, who: &str, line: &str, code: &str) -> Result<Step, String> {
-        let said = self.run(who, line, "").map_or_else(|said| said, |said| format!("it succeeded:\n{said}"));
-        let next = said.lines().find_map(|line| line.strip_prefix("  next: "));
-        let is_it = said.contains(&format!("\n  see: holdfast help {code}\n"));
+        let output =
+            self.run(who, line, "").map_or_else(|output| output, |output| format!("it succeeded:\n{output}"));
+        let next = output.lines().find_map(|line| line.strip_prefix("  next: "));
+        let is_it = output.contains(&format!("\n  see: holdfast help {code}\n"));
         let command = next.filter(|_| is_it).and_then(|next| command_of(next, line));
-        command.ok_or_else(|| format!("it is no {code} whose next step has a command:\n{said}"))
+        command.ok_or_else(|| format!("it is no {code} whose next step has a command:\n{output}"))
     }
 
     /// Runs the lines of a code, or says what is wrong.
@@ -153,13 +154,15 @@ impl Scene {
                 "works" | "shows" => {
                     let words = step.command().split(' ').map(|word| fill.get(word).copied().unwrap_or(word));
                     let command = words.collect::<Vec<_>>().join(" ");
-                    let said = self.run(who, &command, &typed)?;
-                    if !said.contains(rest) {
-                        return Err(format!("{rest:?} is not what its next step says:\n$ {command}\n{said}"));
+                    let output = self.run(who, &command, &typed)?;
+                    if !output.contains(rest) {
+                        return Err(format!(
+                            "{rest:?} is not what its next step says:\n$ {command}\n{output}"
+                        ));
                     }
                     if word == "works" && matches!(step, Step::Before(_)) {
                         self.run(failed.0, failed.1, "")
-                            .map_err(|said| format!("after {command}:\n{said}"))?;
+                            .map_err(|output| format!("after {command}:\n{output}"))?;
                     }
                 }
                 other => return Err(format!("{other:?} is no word of steps.txt")),
@@ -170,7 +173,7 @@ impl Scene {
 }
 
 #[test]
-fn the_next_step_of_each_problem_solves_it() {
+fn each_error_hint_resolves_its_error() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hints/steps.txt");
     let text = std::fs::read_to_string(path).expect("read");
     let cases = cases(&text);
@@ -188,10 +191,10 @@ fn the_next_step_of_each_problem_solves_it() {
     let codes = tried.iter().filter(|(code, _)| code.parse::<holdfast_api::Code>().is_ok()).count();
     assert_eq!(codes + 1, tried.len(), "all but {FIRST:?} are codes");
     assert!(codes >= TRIED, "{codes} codes are tried");
-    let scene = Scene::new();
+    let fixture = HintFixture::new();
     let faults: Vec<String> = tried
         .into_iter()
-        .filter_map(|(code, lines)| Some(format!("{code}: {}", scene.try_out(code, lines).err()?)))
+        .filter_map(|(code, lines)| Some(format!("{code}: {}", fixture.try_out(code, lines).err()?)))
         .collect();
     assert!(faults.is_empty(), "{} next steps do not help:\n\n{}", faults.len(), faults.join("\n"));
 }

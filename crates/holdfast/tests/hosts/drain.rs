@@ -1,7 +1,7 @@
 //! A real database on one host, its app on two others, and a drain.
 
 use crate::apps::recipes::RECIPES;
-use crate::hosts::scene::{assert_none_failed, directory};
+use crate::hosts::multi_host_cluster::{assert_none_failed, directory};
 use crate::runbooks::page::Page;
 use holdfast_testkit::{Debian, Hosts, Load, Outcome};
 use std::{path::Path, time::Duration};
@@ -30,7 +30,7 @@ while (1) {
 "#;
 
 #[test]
-fn postgres_is_used_by_name_from_two_other_hosts_through_a_drain() {
+fn postgres_stays_reachable_by_name_during_drain() {
     drain_a_host(&mut Page::read("drain-stuck")).expect("all steps");
 }
 

@@ -1,6 +1,6 @@
 //! Names and isolation of instances on different hosts. Connections are made in the network namespaces of instances.
 
-use crate::hosts::scene::directory;
+use crate::hosts::multi_host_cluster::directory;
 use holdfast_testkit::{Cli, Hosts, Outcome, Site};
 use rustix::{
     process::{Pid, Signal, kill_process},
@@ -145,7 +145,7 @@ fn assert_nothing_leaves_without_the_tunnel(hosts: &Hosts, from: Instance, to: [
 }
 
 #[test]
-fn instances_on_two_hosts_find_each_other_and_stay_isolated() -> Outcome {
+fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
     let dir = directory();
     let mut site = Site::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path())?;
     let hosts = &mut site.hosts;

@@ -1,6 +1,6 @@
 //! `holdfast join`, and the way in from outside: `holdfast dns` and `holdfast doctor`.
 
-use crate::hosts::scene::{Scene, directory};
+use crate::hosts::multi_host_cluster::{MultiHostCluster, directory};
 use holdfast_testkit::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Way};
 use std::{fs, path::Path, process::Command};
 
@@ -20,8 +20,8 @@ fn join(hosts: &Hosts, prefix: &[&str], arguments: &[&str]) -> Command {
 #[track_caller]
 fn assert_refused(hosts: &Hosts, prefix: &[&str], arguments: &[&str], why: &str) {
     let mut command = join(hosts, &[&["timeout", "60"], prefix].concat(), arguments);
-    let said = Cli::run(&mut command, "").expect("it runs");
-    assert!(![0, 124].contains(&said.code) && said.stderr.contains(why), "{why}: {said:?}");
+    let output = Cli::run(&mut command, "").expect("it runs");
+    assert!(![0, 124].contains(&output.code) && output.stderr.contains(why), "{why}: {output:?}");
 }
 
 /// Starts a join, and waits until it says that the node is ready.
@@ -35,7 +35,7 @@ fn joined(hosts: &Hosts, log: &str, arguments: &[&str]) -> Outcome<Process> {
 }
 
 #[test]
-fn a_host_joins_with_the_printed_command_and_bad_input_names_its_cause() -> Outcome {
+fn printed_join_command_works_and_reports_bad_input() -> Outcome {
     let dir = directory();
     let mut hosts = Hosts::new(Path::new(BINARY), dir.path(), 2)?;
     hosts.start(0)?;
@@ -103,13 +103,13 @@ fn says(hosts: &Hosts, parts: &[&str]) -> Outcome<String> {
     let value = |key: &str| saved[key].as_str().expect("text");
     let server = value("server").replace("127.0.0.1", &hosts.host(0).address().to_string());
     let mut last = String::new();
-    let said = hosts.wait(&format!("the doctor to say {parts:?}"), || {
+    let output = hosts.wait(&format!("the doctor to say {parts:?}"), || {
         let mut command = hosts.program(hosts.count(), BINARY);
         command.args(["doctor", "--server", &server, "--resolver", &resolver(hosts)]);
         last = Cli::run(command.env("HOLDFAST_TOKEN", value("token")), "").ok()?.stdout;
         parts.iter().all(|part| last.contains(part)).then(|| last.clone())
     });
-    said.inspect_err(|_| eprintln!("{last}"))
+    output.inspect_err(|_| eprintln!("{last}"))
 }
 
 fn resolver(hosts: &Hosts) -> String {
@@ -132,9 +132,9 @@ fn name_server(hosts: &Hosts, zone: &str) -> Outcome<Process> {
 }
 
 /// Host 0 with both families, and the app on it.
-fn dual_stack() -> Outcome<Scene> {
-    let mut scene = Scene::new("10s")?;
-    let hosts = &mut scene.hosts;
+fn dual_stack() -> Outcome<MultiHostCluster> {
+    let mut fixture = MultiHostCluster::new("10s")?;
+    let hosts = &mut fixture.hosts;
     let [own, client] = SIX;
     hosts.client().shell(&format!("ip address add {client}/64 dev eth0 nodad"))?;
     hosts
@@ -144,7 +144,7 @@ fn dual_stack() -> Outcome<Scene> {
     hosts.start(0)?;
     hosts.wait_ready(0)?;
     apply(hosts, "")?;
-    Ok(scene)
+    Ok(fixture)
 }
 
 fn apply(hosts: &Hosts, more: &str) -> Outcome {
@@ -167,9 +167,9 @@ fn wait_zone(hosts: &Hosts, zone: &str) -> Outcome {
 }
 
 #[test]
-fn fm_l1_doctor_says_which_family_of_clients_cannot_get_in() -> Outcome {
-    let scene = dual_stack()?;
-    let (hosts, [own, client]) = (&scene.hosts, SIX);
+fn fm_l1_doctor_reports_unreachable_address_family() -> Outcome {
+    let fixture = dual_stack()?;
+    let (hosts, [own, client]) = (&fixture.hosts, SIX);
     let (four, six) = (format!("{HOST}. 60 IN A 10.77.0.1\n"), format!("{HOST}. 60 IN AAAA {own}\n"));
     wait_zone(hosts, &format!("{four}{six}"))?;
     let record = serde_json::json!({ "name": HOST, "ttl": 60, "type": "AAAA", "address": own });
@@ -177,9 +177,9 @@ fn fm_l1_doctor_says_which_family_of_clients_cannot_get_in() -> Outcome {
     let dns = name_server(hosts, &format!("{four}{six}"))?;
     let reached = |at: &str| format!("edge h0 at {at}:443 is reachable from here and from the server");
     let (by_four, by_six) = (reached("10.77.0.1"), reached(&format!("[{own}]")));
-    let said =
+    let output =
         says(hosts, &[&by_four, &by_six, &format!("ok         dns       {HOST} leads to 10.77.0.1, {own}")])?;
-    assert!(!said.contains("cannot get in"), "{said}");
+    assert!(!output.contains("cannot get in"), "{output}");
 
     hosts
         .host(0)
@@ -210,17 +210,17 @@ fn fm_l1_doctor_says_which_family_of_clients_cannot_get_in() -> Outcome {
 }
 
 #[test]
-fn fm_l2_doctor_names_wrong_and_missing_records_while_the_edges_serve() -> Outcome {
-    let mut scene = dual_stack()?;
-    scene.hosts.add_flags(1, &["--roles", "edge", "--public-address", "10.77.0.2"]);
-    scene.hosts.start(1)?;
-    let hosts = &scene.hosts;
+fn fm_l2_doctor_reports_wrong_and_missing_dns_records() -> Outcome {
+    let mut fixture = dual_stack()?;
+    fixture.hosts.add_flags(1, &["--roles", "edge", "--public-address", "10.77.0.2"]);
+    fixture.hosts.start(1)?;
+    let hosts = &fixture.hosts;
     let record = |kind: &str, address: &str| format!("{HOST}. 60 IN {kind} {address}\n");
     let zone = [record("A", "10.77.0.1"), record("A", "10.77.0.2"), record("AAAA", SIX[0])].concat();
     wait_zone(hosts, &zone)?;
 
     says(hosts, &[&format!("attention  dns       {HOST} gets no answer from DNS")])?;
-    let [(_, tls), ..] = scene.routes(0)?;
+    let [(_, tls), ..] = fixture.routes(0)?;
     hosts.wait("an answer by address", || (hosts.get(&tls, "/").ok()?.status == 200).then_some(()))?;
 
     assert_eq!(hosts.node(0)?["instances"], serde_json::json!({ "demo/prod/web": 1 }));

@@ -7,6 +7,6 @@ mod edges;
 mod host_loss;
 mod instances;
 mod joining;
+mod multi_host_cluster;
 mod overlay;
 mod partitions;
-mod scene;

@@ -1,7 +1,7 @@
 //! The tunnel between hosts, without instances. Host 2 has only an edge, and announces an address at which nothing
 //! reaches it, as behind NAT.
 
-use crate::hosts::scene::{Scene, assert_none_failed, directory};
+use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed, directory};
 use holdfast_testkit::{Hosts, Outcome, Traffic, net::Way};
 use serde_json::Value;
 use std::{
@@ -91,7 +91,7 @@ fn confirm(hosts: &Hosts, act: &[&str]) -> Outcome {
 }
 
 #[test]
-fn a_connection_survives_a_new_key_a_dead_tunnel_and_a_new_address() -> Outcome {
+fn connection_survives_rekey_tunnel_loss_and_new_address() -> Outcome {
     let dir = directory();
     let mut hosts = start(dir.path())?;
     let connection = Connection::open(&hosts, 1, 2)?;
@@ -135,7 +135,7 @@ fn a_connection_survives_a_new_key_a_dead_tunnel_and_a_new_address() -> Outcome 
 }
 
 #[test]
-fn links_name_a_blocked_port_and_an_mtu_black_hole_and_a_removed_node_is_no_peer() -> Outcome {
+fn links_report_blocked_port_mtu_and_drop_removed_peer() -> Outcome {
     let dir = directory();
     let hosts = start(dir.path())?;
     for (from, to, longest) in [(0, 1, 1400), (1, 0, 1400), (1, 2, 1000)] {
@@ -162,10 +162,10 @@ fn links_name_a_blocked_port_and_an_mtu_black_hole_and_a_removed_node_is_no_peer
 }
 
 #[test]
-fn a_host_behind_nat_serves_also_while_its_agent_is_dead() -> Outcome {
-    let mut scene = Scene::new("1h")?;
+fn host_behind_nat_serves_without_agent() -> Outcome {
+    let mut fixture = MultiHostCluster::new("1h")?;
     // The client's machine is its router, and lets only answers in.
-    scene.hosts.client().shell(
+    fixture.hosts.client().shell(
         "ip address add 192.168.9.1/24 dev eth0; echo 1 >/proc/sys/net/ipv4/ip_forward
         nft 'add table ip nat
             add chain ip nat out { type nat hook postrouting priority srcnat; }
@@ -174,30 +174,30 @@ fn a_host_behind_nat_serves_also_while_its_agent_is_dead() -> Outcome {
             add rule ip nat through ip daddr 192.168.9.0/24 ct state new drop'",
     )?;
     let private = "ip -4 address flush dev eth0; ip address add 192.168.9.2/24 dev eth0";
-    scene.hosts.host(2).shell(&format!("{private}; ip route add default via 192.168.9.1"))?;
-    scene.serve()?;
-    scene.wait_spread()?;
-    let router = format!("{}:", scene.hosts.client().address());
-    assert!(wg(&scene.hosts, 1, "endpoints")?.contains(&router), "it is reached through the router");
+    fixture.hosts.host(2).shell(&format!("{private}; ip route add default via 192.168.9.1"))?;
+    fixture.serve()?;
+    fixture.wait_spread()?;
+    let router = format!("{}:", fixture.hosts.client().address());
+    assert!(wg(&fixture.hosts, 1, "endpoints")?.contains(&router), "it is reached through the router");
 
-    let (behind, running) = (scene.ready_on(&[2])?, scene.hosts.running(2));
-    let connection = Connection::open(&scene.hosts, 1, 2)?;
+    let (behind, running) = (fixture.ready_on(&[2])?, fixture.hosts.running(2));
+    let connection = Connection::open(&fixture.hosts, 1, 2)?;
     let is_agent = |process: &holdfast_testkit::Stamp| {
         let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
         line.split(|byte| *byte == 0).nth(1) == Some(b"join")
     };
-    let agent = scene.hosts.host(2).processes().into_iter().find(is_agent).expect("the agent runs");
+    let agent = fixture.hosts.host(2).processes().into_iter().find(is_agent).expect("the agent runs");
     agent.kill(libc::SIGKILL);
-    scene.hosts.wait("the agent to end", || (!is_agent(&agent)).then_some(()))?;
-    assert_none_failed(&scene.take()?, "before the agent's death");
+    fixture.hosts.wait("the agent to end", || (!is_agent(&agent)).then_some(()))?;
+    assert_none_failed(&fixture.take()?, "before the agent's death");
     connection.exchange();
-    scene.wait_answers_from(1, &behind)?;
+    fixture.wait_answers_from(1, &behind)?;
 
-    scene.hosts.start(2)?;
-    scene.wait_linked()?;
+    fixture.hosts.start(2)?;
+    fixture.wait_linked()?;
     connection.exchange();
-    scene.wait_answers_from(0, &behind)?;
-    assert_none_failed(&scene.take()?, "the agent's restart");
-    assert_eq!(scene.hosts.running(2), running, "nothing was restarted");
+    fixture.wait_answers_from(0, &behind)?;
+    assert_none_failed(&fixture.take()?, "the agent's restart");
+    assert_eq!(fixture.hosts.running(2), running, "nothing was restarted");
     Ok(())
 }

@@ -1,16 +1,16 @@
 //! Logs where there are several servers: an agent is connected to one of them, and people ask any.
 
 use crate::operators::{
-    cut::{apply, image},
-    scene::{SOON, Scene, fresh},
+    dropped_connections::{apply, image},
+    loopback_cluster::{LoopbackCluster, SOON, fresh},
 };
 use futures_util::StreamExt;
 use holdfast_api::{ClientError, EnrolRequest, JoinTokenRequest, LogsQuery, NodeClient, NodeMessage, routes};
 use holdfast_testkit::wait_for;
 use holdfast_types::{
     ByteSize, DurationMs, Generation, InstanceId, MilliCpu, Name,
-    history::Held,
     plan::{Capacity, Lease, NodeRole},
+    plan_lineage::Held,
 };
 use std::time::Duration;
 
@@ -22,13 +22,13 @@ pub fn name(text: &str) -> Name {
 }
 
 /// Makes an agent of this process, which runs nothing and is only asked, by the first server.
-pub async fn agent(scene: &Scene) -> NodeClient {
-    agent_named(scene, "somewhere").await
+pub async fn agent(cluster: &LoopbackCluster) -> NodeClient {
+    agent_named(cluster, "somewhere").await
 }
 
-pub async fn agent_named(scene: &Scene, node: &str) -> NodeClient {
+pub async fn agent_named(cluster: &LoopbackCluster, node: &str) -> NodeClient {
     let life = JoinTokenRequest { expires_in: DurationMs::from_secs(600) };
-    let made = scene.client(0).write(routes::JOIN_TOKENS, &[], fresh(), &life).await.expect("a secret");
+    let made = cluster.client(0).write(routes::JOIN_TOKENS, &[], fresh(), &life).await.expect("a secret");
     let request = EnrolRequest {
         host_networks: None,
         join_token: made.result.secret.expect("its secret"),
@@ -38,8 +38,8 @@ pub async fn agent_named(scene: &Scene, node: &str) -> NodeClient {
         labels: Default::default(),
         credential: None,
     };
-    let enrolled = NodeClient::enrol(&scene.url(0), fresh(), &request).await.expect("enrolled");
-    NodeClient::new(&scene.url(0), &enrolled.credential).expect("a client")
+    let enrolled = NodeClient::enrol(&cluster.url(0), fresh(), &request).await.expect("enrolled");
+    NodeClient::new(&cluster.url(0), &enrolled.credential).expect("a client")
 }
 
 pub async fn lives(agent: NodeClient) {
@@ -62,13 +62,13 @@ pub async fn lives(agent: NodeClient) {
 }
 
 /// Answers each ask with this, in such pieces.
-pub async fn answers(agent: NodeClient, said: &'static [&'static [u8]]) {
+pub async fn answers(agent: NodeClient, chunks: &'static [&'static [u8]]) {
     loop {
         if let Ok(messages) = agent.agent_stream(Held::default()).await {
             let mut messages = Box::pin(messages);
             while let Some(Ok(message)) = messages.next().await {
                 if let NodeMessage::Logs(ask) = message {
-                    let text = futures_util::stream::iter(said.iter().map(|piece| (*piece).into()));
+                    let text = futures_util::stream::iter(chunks.iter().map(|piece| (*piece).into()));
                     let _reader_may_be_gone = agent.answer_logs(ask.ask, text).await;
                 }
             }
@@ -78,29 +78,29 @@ pub async fn answers(agent: NodeClient, said: &'static [&'static [u8]]) {
 }
 
 /// The app's instance.
-pub fn placed(scene: &Scene) -> InstanceId {
+pub fn placed(cluster: &LoopbackCluster) -> InstanceId {
     let (org, app, env) = (name("main"), name("shop"), name("prod"));
     let first = || {
-        let rows = scene.block(scene.client(0).rows(routes::INSTANCES, &[&org, &app, &env])).ok()?;
+        let rows = cluster.block(cluster.client(0).rows(routes::INSTANCES, &[&org, &app, &env])).ok()?;
         Some(rows.first()?.id)
     };
     wait_for("an instance to be placed", SOON, first).expect("placed")
 }
 
 #[test]
-fn a_log_is_read_at_any_server_though_its_agent_is_connected_to_another() {
-    let scene = Scene::of(2);
-    let image = image(scene.dir());
-    scene.block(async {
-        let agent = agent(&scene).await;
+fn logs_are_readable_through_any_server() {
+    let cluster = LoopbackCluster::of(2);
+    let image = image(cluster.dir());
+    cluster.block(async {
+        let agent = agent(&cluster).await;
         drop((holdfast_rt::spawn(lives(agent.clone())), holdfast_rt::spawn(answers(agent, LOG))));
     });
-    apply(&scene, &image, "64Mi");
-    let (org, instance) = (name("main"), placed(&scene));
+    apply(&cluster, &image, "64Mi");
+    let (org, instance) = (name("main"), placed(&cluster));
     let read = |at: usize, follow: bool| {
-        scene.block(async {
+        cluster.block(async {
             let query = LogsQuery { follow, ..LogsQuery::default() };
-            let mut pieces = Box::pin(scene.client(at).logs(&org, instance, query).await?);
+            let mut pieces = Box::pin(cluster.client(at).logs(&org, instance, query).await?);
             let mut text = Vec::new();
             while let Some(piece) = pieces.next().await {
                 text.extend_from_slice(&piece?);
@@ -115,7 +115,7 @@ fn a_log_is_read_at_any_server_though_its_agent_is_connected_to_another() {
     // What has no end is told by the server that has the agent, and the other one names it.
     match read(1, true).expect_err("it cannot go on for ever") {
         ClientError::Problem(problem) => {
-            assert!(problem.hint.as_ref().is_some_and(|hint| hint.contains(&scene.url(0))), "{problem:?}");
+            assert!(problem.hint.as_ref().is_some_and(|hint| hint.contains(&cluster.url(0))), "{problem:?}");
         }
         other => panic!("{other:?}"),
     }

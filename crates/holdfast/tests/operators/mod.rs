@@ -5,15 +5,15 @@
 //! killed with SIGKILL at a failpoint (see `holdfast_rt::Failpoint`), or the connection is cut by a proxy of these tests, which
 //! counts what was sent. Afterwards the log must show that each request ran completely and once, or not at all.
 
-mod clients;
-mod copies;
-mod cut;
-mod layouts;
+mod config_clients;
+mod dropped_connections;
+mod failure_model_cases;
+mod idempotency;
 mod logs;
+mod loopback_cluster;
+mod oci_layouts;
 mod prompt;
 mod proxy;
-mod rows;
-mod scene;
 mod scheduler;
-mod terminal;
-mod twice;
+mod terminal_escapes;
+mod volume_copy;

@@ -1,8 +1,8 @@
 //! A person at a terminal who is interrupted: at a question, and while waiting.
 
 use crate::operators::{
+    loopback_cluster::{LoopbackCluster, SOON, fresh, said},
     proxy::{Cut, Proxy},
-    scene::{SOON, Scene, fresh, said},
 };
 use holdfast_api::RequestVerdict;
 use holdfast_rt::Failpoint::*;
@@ -98,34 +98,34 @@ impl Seat {
     }
 }
 
-fn remove(scene: &Scene, proxy: &Proxy, id: RequestId) -> Seat {
+fn remove(cluster: &LoopbackCluster, proxy: &Proxy, id: RequestId) -> Seat {
     let id = id.to_string();
     let line =
         ["cluster", "remove", "ghost", "--reason", "sold", "--request-id", &id, "--server", &proxy.url];
-    Seat::of(scene.command(&line))
+    Seat::of(cluster.command(&line))
 }
 
 #[test]
-fn fm_o7_whoever_is_interrupted_at_a_question_has_done_nothing() {
-    let scene = Scene::of(1);
-    scene.ghost("ghost");
-    let proxy = scene.proxy(0, Cut::NONE);
-    let before = scene.caused(0);
+fn fm_o7_interrupt_at_prompt_changes_nothing() {
+    let cluster = LoopbackCluster::of(1);
+    cluster.ghost("ghost");
+    let proxy = cluster.proxy(0, Cut::NONE);
+    let before = cluster.caused(0);
     let id = fresh();
     // Ctrl-C, Ctrl-D, and what is no yes.
     for keys in ["\x03", "\x04", "y\n"] {
-        let mut seat = remove(&scene, &proxy, id);
+        let mut seat = remove(&cluster, &proxy, id);
         seat.shows("Type yes to");
         seat.types(keys);
         assert_eq!(seat.ends("nothing was done"), 5, "{keys:?}");
     }
     // A signal from elsewhere.
-    let seat = remove(&scene, &proxy, id);
+    let seat = remove(&cluster, &proxy, id);
     seat.shows("Type yes to");
     kill(seat.child.id(), libc::SIGTERM);
     assert_eq!(seat.ends("interrupted; nothing was done"), 5);
     // A terminal that is closed.
-    let mut seat = remove(&scene, &proxy, id);
+    let mut seat = remove(&cluster, &proxy, id);
     seat.shows("Type yes to");
     kill(seat.child.id(), libc::SIGHUP);
     seat.child.wait().expect("it ends");
@@ -134,47 +134,47 @@ fn fm_o7_whoever_is_interrupted_at_a_question_has_done_nothing() {
     for (keys, words) in
         [("\x03", "interrupted; nothing was sent"), ("\x04", "not confirmed; nothing was sent")]
     {
-        let mut seat = Seat::of(scene.command(&["rollback", "--app", "shop", "--server", &proxy.url]));
+        let mut seat = Seat::of(cluster.command(&["rollback", "--app", "shop", "--server", &proxy.url]));
         seat.shows("[y/N]");
         seat.types(keys);
         assert_eq!(seat.ends(words), 5, "{keys:?}");
     }
     assert_eq!(proxy.writes(), Vec::<String>::new(), "nothing but explanations were asked for");
-    assert_eq!(scene.caused(0), before);
-    assert!(scene.has_member(0, "ghost") && !scene.state(0, id).is_final);
+    assert_eq!(cluster.caused(0), before);
+    assert!(cluster.has_member(0, "ghost") && !cluster.state(0, id).is_final);
     // Confirming executes it.
-    let mut seat = remove(&scene, &proxy, id);
+    let mut seat = remove(&cluster, &proxy, id);
     seat.shows("Type yes to");
     seat.types("yes\n");
     assert_eq!(seat.ends("is no member any more"), 0);
-    assert_eq!(scene.verdict(0, id), RequestVerdict::Executed);
+    assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
 }
 
 #[test]
-fn fm_o3_whoever_is_interrupted_while_waiting_is_told_how_to_find_out() {
-    let scene = Scene::of(1);
-    let line = ["tokens", "create", "ci", "--role", "viewer", "--server", &scene.url(0)];
+fn fm_o3_interrupt_while_waiting_prints_lookup_hint() {
+    let cluster = LoopbackCluster::of(1);
+    let line = ["tokens", "create", "ci", "--role", "viewer", "--server", &cluster.url(0)];
     for json in [false, true] {
-        scene.arm_to_stop(0, WriteReceived);
+        cluster.arm_to_stop(0, WriteReceived);
         let more: &[&str] = if json { &["--json"] } else { &[] };
-        let child = scene.begin(&[&line[..], more].concat(), None);
-        scene.stopped_at(0);
+        let child = cluster.begin(&[&line[..], more].concat(), None);
+        cluster.stopped_at(0);
         kill(child.id(), libc::SIGINT);
-        let told = said(&child.wait_with_output().expect("it ends"));
-        scene.goes_on(0);
-        assert_eq!((told.code, told.stdout.as_str()), (7, ""), "{told:?}");
+        let output = said(&child.wait_with_output().expect("it ends"));
+        cluster.goes_on(0);
+        assert_eq!((output.code, output.stdout.as_str()), (7, ""), "{output:?}");
         let id = if json {
-            let problem: serde_json::Value = serde_json::from_str(&told.stderr).expect("one object");
+            let problem: serde_json::Value = serde_json::from_str(&output.stderr).expect("one object");
             assert_eq!(problem["outcome"], "unknown", "{problem}");
             problem["request_id"].as_str().expect("an id").to_owned()
         } else {
-            let first = told.stderr.lines().next().unwrap_or_default();
+            let first = output.stderr.lines().next().unwrap_or_default();
             first.strip_prefix("request ").expect("it was told before").to_owned()
         };
-        assert!(told.stderr.contains(&format!("holdfast requests show {id}")), "{told:?}");
+        assert!(output.stderr.contains(&format!("holdfast requests show {id}")), "{output:?}");
         let id: RequestId = id.parse().expect("an id");
-        wait_for("a verdict", SOON, || scene.state(0, id).is_final.then_some(())).expect("it ran");
-        assert_eq!(scene.verdict(0, id), RequestVerdict::Executed);
-        assert_eq!(scene.effects(0, id), ["token.created"]);
+        wait_for("a verdict", SOON, || cluster.state(0, id).is_final.then_some(())).expect("it ran");
+        assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
+        assert_eq!(cluster.effects(0, id), ["token.created"]);
     }
 }

@@ -200,8 +200,8 @@ async fn pass(
         return Ok(());
     }
     let mut client: Client = tls.accept(client).await?;
-    let asked = message(&mut client).await?;
-    let line = String::from_utf8_lossy(&asked.bytes).lines().next().unwrap_or_default().to_owned();
+    let sent_request = message(&mut client).await?;
+    let line = String::from_utf8_lossy(&sent_request.bytes).lines().next().unwrap_or_default().to_owned();
     let writes = is_write(&line);
     {
         let mut book = lock(book);
@@ -214,16 +214,16 @@ async fn pass(
         Which::WritesAndAfter => writes || after,
         Which::All => true,
     };
-    let Some(place) = is_cut.then_some(cut.place) else { return through(client, to, &asked).await };
+    let Some(place) = is_cut.then_some(cut.place) else { return through(client, to, &sent_request).await };
     if place == Place::Taken {
         end(vec![client.get_mut().0], cut.how).await;
         return Ok(());
     }
     let mut server = TcpStream::connect(to).await?;
     let request = match place {
-        Place::Head(part) => asked.in_head(part),
-        Place::Body(part) => asked.in_body(part),
-        _ => &asked.bytes,
+        Place::Head(part) => sent_request.in_head(part),
+        Place::Body(part) => sent_request.in_body(part),
+        _ => &sent_request.bytes,
     };
     server.write_all(request).await?;
     if matches!(place, Place::Head(_) | Place::Body(_) | Place::Sent) {
@@ -244,9 +244,9 @@ async fn pass(
 }
 
 /// Passes one request and its response through unchanged.
-async fn through(mut client: Client, to: SocketAddr, asked: &Message) -> std::io::Result<()> {
+async fn through(mut client: Client, to: SocketAddr, request: &Message) -> std::io::Result<()> {
     let mut server = TcpStream::connect(to).await?;
-    server.write_all(&asked.bytes).await?;
+    server.write_all(&request.bytes).await?;
     // Also streams, which have no end of their own.
     tokio::io::copy_bidirectional(&mut client, &mut server).await?;
     Ok(())

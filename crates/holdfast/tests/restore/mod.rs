@@ -1,7 +1,7 @@
 //! A log that is lost and made anew: from a backup, and from the one member that is left. Real servers,
 //! killed with SIGKILL; everything goes through the command line.
 
-mod by_itself;
+mod scheduled_backups;
 mod shared_bucket;
 
 use holdfast_testkit::{Process, free_ports, wait_for};
@@ -47,7 +47,7 @@ impl Said {
 }
 
 /// A directory for everything, and one server at a time.
-struct Scene {
+struct RestoreFixture {
     dir: tempfile::TempDir,
     listen: String,
     server: Option<Process>,
@@ -55,19 +55,19 @@ struct Scene {
     environment: BTreeMap<String, String>,
 }
 
-impl Scene {
+impl RestoreFixture {
     fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-restore-").tempdir().expect("a directory");
         let [port] = free_ports().expect("a port");
-        let scene =
+        let fixture =
             Self { dir, listen: format!("127.0.0.1:{port}"), server: None, environment: BTreeMap::new() };
         for (name, byte) in [("key", "A"), ("other", "B")] {
-            let path = scene.dir.path().join(name);
+            let path = fixture.dir.path().join(name);
             // 32 bytes as base64.
             fs::write(&path, format!("{}=", byte.repeat(42) + "A")).expect("written");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("private");
         }
-        scene
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -119,8 +119,8 @@ impl Scene {
 
     /// All events of a directory, from the disk.
     fn events(&self, data: &str) -> Vec<String> {
-        let said = self.run(&["log", "cat", "--data-dir", data, "--json"]).done();
-        said.out.lines().map(str::to_owned).collect()
+        let output = self.run(&["log", "cat", "--data-dir", data, "--json"]).done();
+        output.out.lines().map(str::to_owned).collect()
     }
 
     fn backup(&self, data: &str) -> Value {
@@ -156,75 +156,75 @@ fn number(answer: &Value, name: &str) -> u64 {
 }
 
 /// Seals a secret; the token that may be shown it.
-fn seal(scene: &Scene) -> String {
-    scene.run(&["config", "namespaces", "create", "shop", "--direct", "yes"]).done();
-    scene.run(&["config", "set", "shop", "db/password=hunter2", "--type", "secret"]).done();
+fn seal(fixture: &RestoreFixture) -> String {
+    fixture.run(&["config", "namespaces", "create", "shop", "--direct", "yes"]).done();
+    fixture.run(&["config", "set", "shop", "db/password=hunter2", "--type", "secret"]).done();
     let create = ["tokens", "create", "rescue", "--role", "developer", "--scope", "secrets:reveal", "--json"];
-    scene.run(&create).json()["result"]["secret"].as_str().expect("shown once").to_owned()
+    fixture.run(&create).json()["result"]["secret"].as_str().expect("shown once").to_owned()
 }
 
 /// Writes until it is told to end, or the server has gone.
-fn writer(scene: &Scene) -> Child {
+fn writer(fixture: &RestoreFixture) -> Child {
     let program = env!("CARGO_BIN_EXE_holdfast");
     let line = format!(
         "n=0; while [ ! -e stop ] && {program} tokens create w$n --role viewer >/dev/null; do n=$((n+1)); done"
     );
     let mut command = Command::new("sh");
-    command.args(["-c", &line]).current_dir(scene.dir.path()).env_remove("HOLDFAST_TOKEN");
-    command.env("HOLDFAST_CONFIG", scene.path("context.toml")).stdin(Stdio::null());
+    command.args(["-c", &line]).current_dir(fixture.dir.path()).env_remove("HOLDFAST_TOKEN");
+    command.env("HOLDFAST_CONFIG", fixture.path("context.toml")).stdin(Stdio::null());
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("a shell")
 }
 
 #[test]
-fn fm_b_a_lost_data_directory_is_restored_to_the_end_and_to_a_moment_before() {
-    let mut scene = Scene::new();
-    scene.start("data");
-    scene.write("early");
-    let token = seal(&scene);
-    let early = scene.backup("data");
+fn fm_b_restores_lost_data_to_latest_or_point_in_time() {
+    let mut fixture = RestoreFixture::new();
+    fixture.start("data");
+    fixture.write("early");
+    let token = seal(&fixture);
+    let early = fixture.backup("data");
     // The second backup is made while a client writes.
-    let mut writing = writer(&scene);
+    let mut writing = writer(&fixture);
     wait_for("writes", SOON, || {
-        (scene.events("data").len() as u64 > number(&early, "event") + 3).then_some(())
+        (fixture.events("data").len() as u64 > number(&early, "event") + 3).then_some(())
     })
     .expect("a writer");
-    let busy = scene.backup("data");
+    let busy = fixture.backup("data");
     assert!(number(&busy, "event") > number(&early, "event"), "{busy}");
-    fs::write(scene.path("stop"), "").expect("told");
+    fs::write(fixture.path("stop"), "").expect("told");
     writing.wait().expect("it ends");
-    let last = scene.backup("data");
-    let before = scene.events("data");
+    let last = fixture.backup("data");
+    let before = fixture.events("data");
     assert_eq!(before.len() as u64, number(&last, "event"));
-    let views = scene.views();
-    scene.kill();
+    let views = fixture.views();
+    fixture.kill();
 
     let drill =
         ["cluster", "drill", "--from", "backups", "--key-file", "key", "--scratch", "scratch", "--json"];
-    let drilled = scene.run(&drill).json();
+    let drilled = fixture.run(&drill).json();
     assert_eq!(drilled["from"], last["id"]);
     assert_eq!(views_of(&drilled), views, "folded in the drill as by the server");
-    assert!(!scene.path("scratch/holdfast-drill").exists(), "a drill leaves nothing");
-    fs::copy(scene.path("data/master.key"), scene.path("kept")).expect("made at the first start");
-    fs::remove_dir_all(scene.path("data")).expect("the disk is lost");
+    assert!(!fixture.path("scratch/holdfast-drill").exists(), "a drill leaves nothing");
+    fs::copy(fixture.path("data/master.key"), fixture.path("kept")).expect("made at the first start");
+    fs::remove_dir_all(fixture.path("data")).expect("the disk is lost");
 
-    let restored = scene.restore("whole", &[]);
+    let restored = fixture.restore("whole", &[]);
     assert!(restored.err.contains("copy that master.key into whole"), "{}", restored.err);
     let whole = restored.json();
     assert_eq!((&whole["event"], &whole["chain"]), (&last["event"], &last["chain"]));
     assert_eq!(whole["fingerprint"], drilled["fingerprint"]);
     assert_eq!(views_of(&whole), views);
-    assert_eq!(scene.events("whole"), before);
-    scene.restore("whole", &[]).refused(5, &["whole is not empty"]);
+    assert_eq!(fixture.events("whole"), before);
+    fixture.restore("whole", &[]).refused(5, &["whole is not empty"]);
 
     let event = number(&early, "event").to_string();
-    let part = scene.restore("part", &["--to-event", &event]).json();
+    let part = fixture.restore("part", &["--to-event", &event]).json();
     assert_eq!((&part["event"], &part["chain"]), (&early["event"], &early["chain"]));
-    assert_eq!(scene.events("part"), before[..usize::try_from(number(&early, "event")).expect("few")]);
+    assert_eq!(fixture.events("part"), before[..usize::try_from(number(&early, "event")).expect("few")]);
     let at: Value = serde_json::from_str(&before[before.len() / 2]).expect("an event");
     let time = rfc3339(number(&at, "at"));
-    let timed = scene.restore("timed", &["--to-time", &time]).json();
+    let timed = fixture.restore("timed", &["--to-time", &time]).json();
     let kept = usize::try_from(number(&timed, "event")).expect("few");
-    assert_eq!(scene.events("timed"), before[..kept]);
+    assert_eq!(fixture.events("timed"), before[..kept]);
     assert!(kept > before.len() / 2 && kept <= before.len(), "{kept} of {}", before.len());
     let after = before.get(kept).map(|line| serde_json::from_str::<Value>(line).expect("an event"));
     assert!(
@@ -233,58 +233,58 @@ fn fm_b_a_lost_data_directory_is_restored_to_the_end_and_to_a_moment_before() {
     );
 
     // It serves what was there, to the same token, and goes on.
-    fs::copy(scene.path("kept"), scene.path("whole/master.key")).expect("the copy that was kept");
-    scene.start("whole");
+    fs::copy(fixture.path("kept"), fixture.path("whole/master.key")).expect("the copy that was kept");
+    fixture.start("whole");
     let reveal = ["config", "get", "shop", "db/password", "--reveal", "--token", &token];
-    assert_eq!(scene.run(&reveal).done().out.trim(), "hunter2");
-    assert!(scene.run(&["tokens", "list"]).done().out.contains("early"));
-    scene.write("later");
-    let rebuilt = scene.run(&["views", "rebuild", "--json"]).json();
+    assert_eq!(fixture.run(&reveal).done().out.trim(), "hunter2");
+    assert!(fixture.run(&["tokens", "list"]).done().out.contains("early"));
+    fixture.write("later");
+    let rebuilt = fixture.run(&["views", "rebuild", "--json"]).json();
     assert!(rebuilt.as_array().is_some_and(|rows| rows.iter().all(|row| row["equal"] == true)), "{rebuilt}");
-    let now = scene.events("whole");
+    let now = fixture.events("whole");
     assert_eq!(now[..before.len()], before);
     assert!(now.len() > before.len());
-    scene.kill();
+    fixture.kill();
 }
 
 #[test]
-fn fm_b_a_wrong_key_and_a_damaged_backup_are_refused_and_leave_nothing() {
-    let mut scene = Scene::new();
-    scene.start("data");
-    scene.backup("data");
-    scene.kill();
+fn fm_b_restore_rejects_wrong_key_and_corrupt_backup() {
+    let mut fixture = RestoreFixture::new();
+    fixture.start("data");
+    fixture.backup("data");
+    fixture.kill();
     let with =
         |key: &'static str| ["cluster", "restore", "--from", "backups", "--key-file", key, "--into", "new"];
-    scene.run(&with("other")).refused(1, &["sealed with the key", "--key-file"]);
-    scene.run(&with("nokey")).refused(2, &["cannot read the key from nokey"]);
-    assert!(!scene.path("new").exists());
+    fixture.run(&with("other")).refused(1, &["sealed with the key", "--key-file"]);
+    fixture.run(&with("nokey")).refused(2, &["cannot read the key from nokey"]);
+    assert!(!fixture.path("new").exists());
     let none = ["cluster", "restore", "--from", "empty", "--key-file", "key", "--into", "new"];
-    scene.run(&none).refused(4, &["there is no directory empty"]);
-    fs::create_dir(scene.path("empty")).expect("made");
-    scene.run(&none).refused(4, &["holds no backup"]);
-    let beyond = scene.restore("new", &["--to-event", "4711"]);
+    fixture.run(&none).refused(4, &["there is no directory empty"]);
+    fs::create_dir(fixture.path("empty")).expect("made");
+    fixture.run(&none).refused(4, &["holds no backup"]);
+    let beyond = fixture.restore("new", &["--to-event", "4711"]);
     beyond.refused(4, &["4711", "--to-event"]);
-    assert!(!scene.path("new").exists(), "what was made for a restore that failed is gone");
+    assert!(!fixture.path("new").exists(), "what was made for a restore that failed is gone");
 
-    for object in fs::read_dir(scene.path("backups/objects")).expect("objects").flatten() {
+    for object in fs::read_dir(fixture.path("backups/objects")).expect("objects").flatten() {
         let mut bytes = fs::read(object.path()).expect("read");
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         fs::write(object.path(), bytes).expect("written");
     }
-    scene.run(&with("key")).refused(1, &["is damaged at offset"]);
-    assert!(!scene.path("new").exists());
+    fixture.run(&with("key")).refused(1, &["is damaged at offset"]);
+    assert!(!fixture.path("new").exists());
     let verify = ["cluster", "backup", "--to", "backups", "--key-file", "key", "--verify"];
-    scene.run(&verify).refused(1, &["is damaged at offset"]);
+    fixture.run(&verify).refused(1, &["is damaged at offset"]);
     let drill = ["cluster", "drill", "--from", "backups", "--key-file", "key", "--scratch", "scratch"];
-    scene.run(&drill).refused(1, &["is damaged at offset"]);
-    let listed = scene.run(&["cluster", "backup", "--to", "backups", "--list", "--json"]).json();
+    fixture.run(&drill).refused(1, &["is damaged at offset"]);
+    let listed = fixture.run(&["cluster", "backup", "--to", "backups", "--list", "--json"]).json();
     assert_eq!(listed.as_array().map(Vec::len), Some(1), "listing needs no key: {listed}");
     // All of it is sent again, and then it is right.
     let whole =
         ["cluster", "backup", "--to", "backups", "--key-file", "key", "--data-dir", "data", "--whole"];
-    scene.run(&[&whole[..], &["--keep", "1"]].concat()).done();
-    scene.run(&verify).done();
+    fixture.run(&[&whole[..], &["--keep", "1"]].concat()).done();
+    fixture.run(&verify).done();
 }
 
 /// A time of the log as the command line reads it.
@@ -294,41 +294,42 @@ fn rfc3339(ms: u64) -> String {
 }
 
 /// A member that can be joined, with something in its log, and killed.
-fn member(scene: &mut Scene) {
+fn member(fixture: &mut RestoreFixture) {
     let [peer] = free_ports().expect("a port");
     let peer = format!("127.0.0.1:{peer}");
-    let made = scene.run(&["cluster", "init", "--data-dir", "data", "--name", "one", "--peer", &peer]).done();
+    let made =
+        fixture.run(&["cluster", "init", "--data-dir", "data", "--name", "one", "--peer", &peer]).done();
     let token = made.out.split_whitespace().chain(made.err.split_whitespace());
     let token = token.map(str::to_owned).find(|word| word.starts_with("hf_")).expect("the owner's token");
-    let context = format!("server = \"http://{}\"\ntoken = \"{token}\"\n", scene.listen);
-    fs::write(scene.path("context.toml"), context).expect("written");
-    scene.start("data");
-    scene.write("early");
-    scene.run(&["config", "namespaces", "create", "shop", "--approvals", "1"]).done();
-    scene.run(&["config", "draft", "shop", "limit=10", "--submit"]).done();
-    scene.kill();
+    let context = format!("server = \"http://{}\"\ntoken = \"{token}\"\n", fixture.listen);
+    fs::write(fixture.path("context.toml"), context).expect("written");
+    fixture.start("data");
+    fixture.write("early");
+    fixture.run(&["config", "namespaces", "create", "shop", "--approvals", "1"]).done();
+    fixture.run(&["config", "draft", "shop", "limit=10", "--submit"]).done();
+    fixture.kill();
 }
 
 /// The change that was in review before is approved and published now.
-fn review_goes_on(scene: &Scene) {
-    scene.run(&["config", "publish"]).refused(4, &["no change is approved"]);
-    scene.run(&["config", "approve", "--yes"]).done();
-    scene.run(&["config", "publish", "--yes"]).done();
-    assert_eq!(scene.run(&["config", "get", "shop", "limit"]).done().out.trim(), "10");
+fn review_goes_on(fixture: &RestoreFixture) {
+    fixture.run(&["config", "publish"]).refused(4, &["no change is approved"]);
+    fixture.run(&["config", "approve", "--yes"]).done();
+    fixture.run(&["config", "publish", "--yes"]).done();
+    assert_eq!(fixture.run(&["config", "get", "shop", "limit"]).done().out.trim(), "10");
 }
 
-fn token_of(scene: &Scene, data: &str) -> String {
+fn token_of(fixture: &RestoreFixture, data: &str) -> String {
     let explain = ["cluster", "recover", "--data-dir", data, "--reason", "burnt", "--explain", "--json"];
-    scene.run(&explain).json()["token"].as_str().expect("a token").to_owned()
+    fixture.run(&explain).json()["token"].as_str().expect("a token").to_owned()
 }
 
-fn recover(scene: &Scene, data: &str, token: &str, acknowledged: &[&str]) -> Command {
+fn recover(fixture: &RestoreFixture, data: &str, token: &str, acknowledged: &[&str]) -> Command {
     let mut args =
         vec!["cluster", "recover", "--data-dir", data, "--reason", "burnt", "--confirm", token, "--json"];
     for text in acknowledged {
         args.extend(["--acknowledge", text]);
     }
-    scene.command(&args)
+    fixture.command(&args)
 }
 
 fn said(mut command: Command) -> Said {
@@ -344,118 +345,118 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn fm_cfg3_recover_begins_a_new_cluster_from_one_member() {
-    let mut scene = Scene::new();
-    member(&mut scene);
-    let before = scene.events("data");
-    copy(&scene.path("data"), &scene.path("left"));
+    let mut fixture = RestoreFixture::new();
+    member(&mut fixture);
+    let before = fixture.events("data");
+    copy(&fixture.path("data"), &fixture.path("left"));
 
     let only =
-        scene.run(&["cluster", "recover", "--data-dir", "left", "--reason", "burnt", "--explain"]).done();
+        fixture.run(&["cluster", "recover", "--data-dir", "left", "--reason", "burnt", "--explain"]).done();
     for words in ["acked_is_durable", "one_authority", "highest (epoch, index)", "durable here"] {
         assert!(only.out.contains(words), "{words}: {}", only.out);
     }
-    let token = token_of(&scene, "left");
-    said(recover(&scene, "left", &token, &[])).refused(5, &["acked_is_durable", "not acknowledged"]);
-    said(recover(&scene, "left", &token, &ACKNOWLEDGED[..1])).refused(5, &["one_authority"]);
-    said(recover(&scene, "left", "rec_other", &ACKNOWLEDGED)).refused(5, &["another action"]);
-    let authority = fs::read(scene.path("data/peer/ca.pem")).expect("an authority");
+    let token = token_of(&fixture, "left");
+    said(recover(&fixture, "left", &token, &[])).refused(5, &["acked_is_durable", "not acknowledged"]);
+    said(recover(&fixture, "left", &token, &ACKNOWLEDGED[..1])).refused(5, &["one_authority"]);
+    said(recover(&fixture, "left", "rec_other", &ACKNOWLEDGED)).refused(5, &["another action"]);
+    let authority = fs::read(fixture.path("data/peer/ca.pem")).expect("an authority");
     assert_eq!(
-        fs::read(scene.path("left/peer/ca.pem")).expect("an authority"),
+        fs::read(fixture.path("left/peer/ca.pem")).expect("an authority"),
         authority,
         "nothing was done"
     );
 
-    let done = said(recover(&scene, "left", &token, &ACKNOWLEDGED)).json();
+    let done = said(recover(&fixture, "left", &token, &ACKNOWLEDGED)).json();
     assert!(done["cluster"].is_string() && done["node"].is_string(), "{done}");
-    assert_ne!(fs::read(scene.path("left/peer/ca.pem")).expect("an authority"), authority);
-    let journal = fs::read_to_string(scene.path("left/audit/journal")).expect("a journal");
+    assert_ne!(fs::read(fixture.path("left/peer/ca.pem")).expect("an authority"), authority);
+    let journal = fs::read_to_string(fixture.path("left/audit/journal")).expect("a journal");
     assert!(journal.contains("cluster recover") && journal.contains("burnt"), "{journal}");
     // Its lines stand where the log ends, and not before everything else.
     let lines = journal.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
     let seen: Vec<_> = lines.map(|line| line["last_event"].clone()).collect();
     assert_eq!(seen[seen.len() - 2..], [done["tail"]["event"].clone(), done["tail"]["event"].clone()]);
-    let again = said(recover(&scene, "left", &token, &ACKNOWLEDGED)).json();
+    let again = said(recover(&fixture, "left", &token, &ACKNOWLEDGED)).json();
     assert_eq!(again, done, "the same command again changes nothing");
 
-    scene.start("left");
-    assert_eq!(scene.events("left")[..before.len()], before);
-    scene.write("later");
-    review_goes_on(&scene);
-    let status = scene.run(&["cluster", "status", "--json"]).json();
+    fixture.start("left");
+    assert_eq!(fixture.events("left")[..before.len()], before);
+    fixture.write("later");
+    review_goes_on(&fixture);
+    let status = fixture.run(&["cluster", "status", "--json"]).json();
     assert!(status.to_string().contains(done["node"].as_str().expect("text")), "{status}");
 
-    scene.kill();
-    let text = fs::read_to_string(scene.path("left/log/format")).expect("a format");
+    fixture.kill();
+    let text = fs::read_to_string(fixture.path("left/log/format")).expect("a format");
     assert!(text.contains(done["cluster"].as_str().expect("text")), "{text}");
 }
 
 #[test]
-fn fm_cfg3_recover_that_is_killed_goes_on_with_the_same_command_or_the_next_start() {
-    let mut scene = Scene::new();
-    member(&mut scene);
-    let before = scene.events("data");
-    let token = token_of(&scene, "data");
+fn fm_cfg3_killed_recover_resumes_on_rerun_or_restart() {
+    let mut fixture = RestoreFixture::new();
+    member(&mut fixture);
+    let before = fixture.events("data");
+    let token = token_of(&fixture, "data");
     // Killed after ever longer times: before anything, between any two steps, at last not at all.
     let (mut round, mut finished) = (0_u64, false);
     while !finished {
         let data = format!("left{round}");
-        copy(&scene.path("data"), &scene.path(&data));
-        let mut command = recover(&scene, &data, &token, &ACKNOWLEDGED);
+        copy(&fixture.path("data"), &fixture.path(&data));
+        let mut command = recover(&fixture, &data, &token, &ACKNOWLEDGED);
         let mut child =
             command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the program runs");
         std::thread::sleep(Duration::from_millis(STEP * round));
         let _has_ended = child.kill();
         finished = child.wait().expect("it ends").success();
-        let format = |data: &str| fs::read(scene.path(data).join("log/format")).expect("a format");
+        let format = |data: &str| fs::read(fixture.path(data).join("log/format")).expect("a format");
         let is_new = format(&data) != format("data");
         // If the log is the new cluster's, the next start goes on as well.
         if !is_new || round % 2 == 0 {
-            said(recover(&scene, &data, &token, &ACKNOWLEDGED)).json();
+            said(recover(&fixture, &data, &token, &ACKNOWLEDGED)).json();
         }
-        scene.start(&data);
-        assert_eq!(scene.events(&data)[..before.len()], before, "round {round}");
-        scene.write("later");
-        scene.kill();
-        assert!(!scene.path(&data).join("recovering").exists(), "round {round}");
-        assert!(scene.path(&data).join("recovered.json").exists(), "round {round}");
-        fs::remove_dir_all(scene.path(&data)).expect("removed");
+        fixture.start(&data);
+        assert_eq!(fixture.events(&data)[..before.len()], before, "round {round}");
+        fixture.write("later");
+        fixture.kill();
+        assert!(!fixture.path(&data).join("recovering").exists(), "round {round}");
+        assert!(fixture.path(&data).join("recovered.json").exists(), "round {round}");
+        fs::remove_dir_all(fixture.path(&data)).expect("removed");
         round += 1;
         assert!(round < 200, "it never finished");
     }
 }
 
 #[test]
-fn fm_cfg3_recover_leaves_members_of_the_old_cluster_outside() {
-    let mut scene = Scene::new();
-    member(&mut scene);
-    scene.start("data");
+fn fm_cfg3_recover_excludes_old_cluster_members() {
+    let mut fixture = RestoreFixture::new();
+    member(&mut fixture);
+    fixture.start("data");
     let [api, peer] = free_ports().expect("ports");
     let (api, peer) = (format!("127.0.0.1:{api}"), format!("127.0.0.1:{peer}"));
-    let settings = fs::read_to_string(scene.path("data/member.toml")).expect("settings");
+    let settings = fs::read_to_string(fixture.path("data/member.toml")).expect("settings");
     let door = settings.lines().find_map(|line| line.strip_prefix("peer = ")).expect("an address");
-    let secret = scene.run(&["cluster", "join-token"]).done().out;
+    let secret = fixture.run(&["cluster", "join-token"]).done().out;
     let join = ["cluster", "join", door.trim_matches('"'), "--secret", secret.trim(), "--data-dir", "two"];
-    scene
+    fixture
         .run(&[&join[..], &["--name", "two", "--peer", &peer, "--api", &format!("http://{api}")]].concat())
         .done();
-    let mut command = scene.command(&["server", "--data-dir", "two", "--listen", &api]);
-    let two = Process::start(scene.dir.path(), "two", &mut command).expect("a server");
+    let mut command = fixture.command(&["server", "--data-dir", "two", "--listen", &api]);
+    let two = Process::start(fixture.dir.path(), "two", &mut command).expect("a server");
     wait_for("the second member to vote", SOON, || {
-        let status = scene.run(&["cluster", "status", "--json"]).json();
+        let status = fixture.run(&["cluster", "status", "--json"]).json();
         let members = status["members"].as_array()?;
         (members.iter().filter(|row| row["votes"] == true).count() == 2).then_some(())
     })
     .expect("two voters");
-    scene.kill();
+    fixture.kill();
     // The other goes on running, and knows this one's address.
-    let old = scene.events("two");
-    let token = token_of(&scene, "data");
-    said(recover(&scene, "data", &token, &ACKNOWLEDGED)).json();
-    scene.start("data");
+    let old = fixture.events("two");
+    let token = token_of(&fixture, "data");
+    said(recover(&fixture, "data", &token, &ACKNOWLEDGED)).json();
+    fixture.start("data");
     for at in 0..10 {
-        scene.write(&format!("later{at}"));
+        fixture.write(&format!("later{at}"));
     }
-    let new = scene.events("data");
+    let new = fixture.events("data");
     assert!(new.len() >= old.len() + 10);
     let removed = |events: &[String]| events.iter().filter(|event| event.contains("member.removed")).count();
     assert_eq!(
@@ -464,7 +465,7 @@ fn fm_cfg3_recover_leaves_members_of_the_old_cluster_outside() {
         "both members of the lost cluster are members no more"
     );
     assert!(holdfast_testkit::alive(two.pid()), "{}", two.last_words());
-    assert_eq!(scene.events("two"), old, "nothing of the new cluster comes to a member of the old one");
+    assert_eq!(fixture.events("two"), old, "nothing of the new cluster comes to a member of the old one");
     two.kill_hard();
-    scene.kill();
+    fixture.kill();
 }

@@ -1,6 +1,6 @@
 //! Two clusters that are told one bucket, on a real S3 server that ignores conditions on writes.
 
-use crate::restore::{SOON, Said, Scene};
+use crate::restore::{RestoreFixture, SOON, Said};
 use holdfast_testkit::{Process, free_ports, get_plain};
 use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
@@ -19,7 +19,7 @@ const FLAGS: [&str; 10] = [
 ];
 
 /// A server with one bucket in `s3/`, which `make setup` brings.
-fn bucket(scene: &mut Scene) -> Process {
+fn bucket(fixture: &mut RestoreFixture) -> Process {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let modules = root.join("../../target/tools/bucket/node_modules");
     assert!(modules.is_dir(), "{}: make setup brings it", modules.display());
@@ -29,9 +29,9 @@ fn bucket(scene: &mut Scene) -> Process {
         .arg(root.join("tests/bucket/bucket.mjs"))
         .arg(modules)
         .arg(port.to_string())
-        .arg(scene.path("s3"));
+        .arg(fixture.path("s3"));
     let mut process =
-        Process::start(scene.dir.path(), "bucket", &mut command).expect("node: make setup installs it");
+        Process::start(fixture.dir.path(), "bucket", &mut command).expect("node: make setup installs it");
     let address = format!("127.0.0.1:{port}");
     let answers = || get_plain(&address, "/", Duration::from_secs(1)).ok();
     process.wait_until("the bucket", SOON, answers).expect("a server that answers");
@@ -42,13 +42,13 @@ fn bucket(scene: &mut Scene) -> Process {
         ("AWS_ACCESS_KEY_ID", "S3RVER".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", "S3RVER".to_owned()),
     ];
-    scene.environment.extend(set.map(|(name, value)| (name.to_owned(), value)));
+    fixture.environment.extend(set.map(|(name, value)| (name.to_owned(), value)));
     process
 }
 
 /// What the server of the bucket has on disk.
-fn objects(scene: &Scene) -> BTreeMap<String, Vec<u8>> {
-    let (root, mut all) = (scene.path("s3"), BTreeMap::new());
+fn objects(fixture: &RestoreFixture) -> BTreeMap<String, Vec<u8>> {
+    let (root, mut all) = (fixture.path("s3"), BTreeMap::new());
     let mut dirs = vec![root.clone()];
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).expect("lists") {
@@ -63,13 +63,13 @@ fn objects(scene: &Scene) -> BTreeMap<String, Vec<u8>> {
     all
 }
 
-fn look(scene: &Scene, what: &str) -> Said {
-    scene.run(&["cluster", "backup", "--to", PLACE, "--key-file", "key", what])
+fn look(fixture: &RestoreFixture, what: &str) -> Said {
+    fixture.run(&["cluster", "backup", "--to", PLACE, "--key-file", "key", what])
 }
 
 /// As the second cluster marked the place under releases that trusted the condition.
-fn mark(scene: &Scene, cluster: &str) {
-    let curl = format!("{}/backups/log/cluster", scene.environment["AWS_ENDPOINT"]);
+fn mark(fixture: &RestoreFixture, cluster: &str) {
+    let curl = format!("{}/backups/log/cluster", fixture.environment["AWS_ENDPOINT"]);
     let text = format!("holdfast backup\nversion 1\ncluster {cluster}\n");
     let signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "S3RVER:S3RVER"];
     let mut put = Command::new("curl");
@@ -80,48 +80,57 @@ fn mark(scene: &Scene, cluster: &str) {
 }
 
 #[test]
-fn fm_b2_a_second_cluster_takes_no_place_for_backups_whatever_the_store_ignores() {
-    let mut scene = Scene::new();
-    let bucket = bucket(&mut scene);
-    scene.start_with("data", &FLAGS);
-    scene.write("early");
-    scene.until_well();
-    scene.kill();
-    let before = objects(&scene);
+fn fm_b2_second_cluster_cannot_claim_backup_destination() {
+    let mut fixture = RestoreFixture::new();
+    let bucket = bucket(&mut fixture);
+    fixture.start_with("data", &FLAGS);
+    fixture.write("early");
+    fixture.until_well();
+    fixture.kill();
+    let before = objects(&fixture);
 
-    let own = ("HOLDFAST_CONFIG".to_owned(), scene.path("second.toml").display().to_string());
-    scene.environment.extend([own]);
-    scene.start_with("second", &FLAGS);
-    let found = scene.until_fails("backup", "another cluster's backups are here");
+    let own = ("HOLDFAST_CONFIG".to_owned(), fixture.path("second.toml").display().to_string());
+    fixture.environment.extend([own]);
+    fixture.start_with("second", &FLAGS);
+    let found = fixture.until_fails("backup", "another cluster's backups are here");
     assert!(found["last"].is_null(), "{found}");
-    let asked = scene.run(&["cluster", "backup"]);
-    assert!(asked.code != 0 && asked.err.contains("Use another directory or prefix"), "{}", asked.err);
-    scene.kill();
-    scene.environment.remove("HOLDFAST_CONFIG");
-    assert!(objects(&scene) == before, "the second cluster has changed something");
-    look(&scene, "--verify").done();
+    let backup_output = fixture.run(&["cluster", "backup"]);
+    assert!(
+        backup_output.code != 0 && backup_output.err.contains("Use another directory or prefix"),
+        "{}",
+        backup_output.err
+    );
+    fixture.kill();
+    fixture.environment.remove("HOLDFAST_CONFIG");
+    assert!(objects(&fixture) == before, "the second cluster has changed something");
+    look(&fixture, "--verify").done();
 
     // An older release of the second one has taken the place.
-    mark(&scene, "of-the-second");
-    scene.start_with("data", &FLAGS);
-    scene.until_fails("archive", "another cluster has taken");
+    mark(&fixture, "of-the-second");
+    fixture.start_with("data", &FLAGS);
+    fixture.until_fails("archive", "another cluster has taken");
     let repair = ["cluster", "repair-backups", "--to", PLACE, "--key-file", "key"];
     for what in ["--verify", "--list"] {
-        let said = look(&scene, what);
-        assert!(said.err.contains("holdfast cluster repair-backups"), "{what}: {}{}", said.out, said.err);
+        let output = look(&fixture, what);
+        assert!(
+            output.err.contains("holdfast cluster repair-backups"),
+            "{what}: {}{}",
+            output.out,
+            output.err
+        );
     }
-    let listed = scene.run(&["cluster", "backup", "--to", PLACE, "--list"]).done();
+    let listed = fixture.run(&["cluster", "backup", "--to", PLACE, "--list"]).done();
     assert!(listed.err.contains("another cluster may have taken it"), "{}", listed.err);
-    let explained = scene.run(&[&repair[..], &["--explain", "--json"]].concat()).json();
+    let explained = fixture.run(&[&repair[..], &["--explain", "--json"]].concat()).json();
     let token = explained["token"].as_str().expect("one");
-    scene.run(&repair).refused(5, &["confirmation required", token]);
-    scene.run(&[&repair[..], &["--confirm", "place_0"]].concat()).refused(5, &["has changed since"]);
-    scene.run(&[&repair[..], &["--confirm", token]].concat()).done();
-    scene.until_well();
-    scene.write("later");
-    scene.run(&["cluster", "backup"]).done();
-    scene.kill();
-    look(&scene, "--verify").done();
-    assert!(scene.run(&repair).done().out.contains("nothing to repair"));
+    fixture.run(&repair).refused(5, &["confirmation required", token]);
+    fixture.run(&[&repair[..], &["--confirm", "place_0"]].concat()).refused(5, &["has changed since"]);
+    fixture.run(&[&repair[..], &["--confirm", token]].concat()).done();
+    fixture.until_well();
+    fixture.write("later");
+    fixture.run(&["cluster", "backup"]).done();
+    fixture.kill();
+    look(&fixture, "--verify").done();
+    assert!(fixture.run(&repair).done().out.contains("nothing to repair"));
     drop(bucket);
 }

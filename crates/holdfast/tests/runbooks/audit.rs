@@ -3,7 +3,7 @@
 use crate::runbooks::{At, page::Page};
 use holdfast_testkit::cluster::Cluster;
 use holdfast_testkit::cluster::SOON;
-use holdfast_testkit::cluster::wire;
+use holdfast_testkit::cluster::http_client;
 use holdfast_testkit::wait_for;
 use std::{
     fs,
@@ -13,7 +13,7 @@ use std::{
 };
 
 #[test]
-fn fm_m2_what_logrotate_takes_is_written_anew_or_named() {
+fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     let mut cluster = Cluster::machines(1);
     cluster.found(&[]);
     let mut page = Page::read("audit-lines-missing");
@@ -31,8 +31,8 @@ fn fm_m2_what_logrotate_takes_is_written_anew_or_named() {
     denied(&cluster, 2);
     rotation.run("copytruncate");
     denied(&cluster, 2);
-    let said = page.says("look", &At(&cluster, 0), &[]);
-    assert!(said.contains("none is missing") && said.contains("as it was written"), "{said}");
+    let output = page.says("look", &At(&cluster, 0), &[]);
+    assert!(output.contains("none is missing") && output.contains("as it was written"), "{output}");
     wait_for("both to be counted", SOON, || {
         let figures =
             cluster.program(0, "curl").args(["--silent", "http://127.0.0.1:7070/metrics"]).output().ok()?;
@@ -48,8 +48,8 @@ fn fm_m2_what_logrotate_takes_is_written_anew_or_named() {
     rotation.run("compress");
     cluster.start(0);
     denied(&cluster, 1);
-    let said = page.says("missing", &At(&cluster, 0), &[]);
-    let name = said.split("audit/").find(|rest| rest.starts_with("journal.0")).expect("a name to put back");
+    let output = page.says("missing", &At(&cluster, 0), &[]);
+    let name = output.split("audit/").find(|rest| rest.starts_with("journal.0")).expect("a name to put back");
     let name = name.split(|letter: char| letter != '.' && !letter.is_ascii_alphanumeric()).next();
     let (data, aside) = (data.display().to_string(), cluster.dir().join("aside").display().to_string());
     let words = [("DATA", &*data), ("NAME", name.expect("a name")), ("ASIDE", &*aside)];
@@ -97,10 +97,12 @@ impl Rotation {
 /// Makes this many denied requests.
 fn denied(cluster: &Cluster, times: usize) {
     let headers = [("authorization", "Bearer hf_guessed")];
-    let call = wire::Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };
+    let call = http_client::Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };
     for _ in 0..times {
         assert_eq!(
-            wire::call(cluster.host(0), &call, holdfast_testkit::cluster::ANSWER).expect("an answer").status,
+            http_client::call(cluster.host(0), &call, holdfast_testkit::cluster::ANSWER)
+                .expect("an answer")
+                .status,
             401
         );
     }

@@ -154,7 +154,7 @@ impl Site {
 }
 
 #[test]
-fn the_page_about_a_failing_certificate() {
+fn runbook_failing_certificate() {
     let (mut site, mut page) = (Site::new(), Page::read("certificate-failing"));
     // The default CA, which is not asked for a name under `.example`.
     site.serve(&["--acme-directory".into(), holdfast_server::acme::LETS_ENCRYPT.into()]);
@@ -209,7 +209,7 @@ fn one_that_expires_tomorrow(site: &Site) {
 }
 
 #[test]
-fn an_order_is_finished_by_a_server_that_was_killed_twice_in_the_middle_of_it() {
+fn acme_order_completes_after_two_server_kills() {
     let mut site = Site::new();
     site.serve(&site.pebble.flags());
     site.platform.stop_server_at("challenge.offered").expect("armed");
@@ -228,7 +228,7 @@ fn an_order_is_finished_by_a_server_that_was_killed_twice_in_the_middle_of_it() 
 }
 
 #[test]
-fn the_next_leader_finishes_an_order_while_one_edge_is_dead() {
+fn new_leader_completes_acme_order_with_one_edge_down() {
     let mut site = Site::new();
     let (mut others, at_leader) = site.serve_in_a_cluster();
     // So the edges' server does not lead at first, and has to forward their requests.
@@ -272,7 +272,7 @@ fn a_server_does_not_start_with_acme_flags_that_cannot_work() {
         let mut command = Command::new(PROGRAM);
         // It could not listen there, so it ends even if it accepts the flags.
         command.args(["server", "--listen", "192.0.2.1:7070"]).args(flags.split(' ')).current_dir(dir.path());
-        let said = String::from_utf8(command.output().expect("it runs").stderr).expect("text");
-        assert!(said.contains(flags.split(' ').next().expect("a flag")), "{flags}: {said}");
+        let stderr = String::from_utf8(command.output().expect("it runs").stderr).expect("text");
+        assert!(stderr.contains(flags.split(' ').next().expect("a flag")), "{flags}: {stderr}");
     }
 }

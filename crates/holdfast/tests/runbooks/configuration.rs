@@ -1,7 +1,7 @@
 //! Pages about configuration.
 
 use crate::runbooks::{At, page::Page};
-use holdfast_testkit::cluster::wire::Call;
+use holdfast_testkit::cluster::http_client::Call;
 use holdfast_testkit::cluster::{ANSWER, Cluster, Made, SOON};
 use holdfast_testkit::{Receiver, wait_for};
 use serde_json::{Value, json};
@@ -10,24 +10,24 @@ use std::net::TcpListener;
 /// Runs a line of the command line that must do, with words split at blanks. What it said.
 fn says(cluster: &Cluster, line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
-    let said = cluster.cli(0, &words).executed().unwrap_or_else(|error| panic!("{line}: {error}"));
-    said.stdout
+    let output = cluster.cli(0, &words).executed().unwrap_or_else(|error| panic!("{line}: {error}"));
+    output.stdout
 }
 
 /// The id of the change that was drafted.
-fn drafted(said: &str) -> &str {
-    said.split_whitespace().find(|word| word.starts_with("chg_")).expect("its id is told")
+fn drafted(output: &str) -> &str {
+    output.split_whitespace().find(|word| word.starts_with("chg_")).expect("its id is told")
 }
 
 #[test]
-fn the_page_about_what_was_published_unreviewed() {
+fn runbook_unreviewed_publish() {
     let cluster = Cluster::of(Made { members: 1, ..Made::default() });
     says(&cluster, "config namespaces create shop --approvals 1");
     says(&cluster, "config draft shop limit=10 --submit");
     says(&cluster, "config approve --yes");
     says(&cluster, "config publish --yes");
-    let said = says(&cluster, "config draft shop limit=9999");
-    let change = drafted(&said);
+    let output = says(&cluster, "config draft shop limit=9999");
+    let change = drafted(&output);
     let act = format!("config break-glass {change} --reason outage");
     let explained: Value =
         serde_json::from_str(&says(&cluster, &format!("{act} --explain --json"))).expect("JSON");
@@ -39,8 +39,8 @@ fn the_page_about_what_was_published_unreviewed() {
     let words = [("CHANGE", change), ("NAMESPACE", "shop"), ("RELEASE", "1")];
     let looked = page.says("look", &At(&cluster, 0), &words);
     let row = looked.lines().find(|line| line.contains("without review")).expect("a row");
-    for told in [change, "shop", "outage", "confirmed by"] {
-        assert!(row.contains(told), "{told}: {row}");
+    for expected in [change, "shop", "outage", "confirmed by"] {
+        assert!(row.contains(expected), "{expected}: {row}");
     }
     let shown = page.says("change", &At(&cluster, 0), &words);
     assert!(shown.contains("limit = 10 → 9999") && shown.contains("outage"), "{shown}");
@@ -55,7 +55,7 @@ fn the_page_about_what_was_published_unreviewed() {
 }
 
 #[test]
-fn the_page_about_reviews_that_were_lowered() {
+fn runbook_lowered_review_requirements() {
     let cluster = Cluster::of(Made { members: 1, ..Made::default() });
     says(&cluster, "config namespaces create shop --approvals 1");
     says(&cluster, "config namespaces set shop --direct yes");
@@ -74,7 +74,7 @@ fn the_page_about_reviews_that_were_lowered() {
 }
 
 #[test]
-fn pages_about_a_release_that_clients_cannot_take() {
+fn runbooks_release_rejected_by_clients() {
     let cluster = Cluster::of(Made { members: 1, ..Made::default() });
     says(&cluster, "config namespaces create shop");
     says(&cluster, "config set shop limit=10");
@@ -108,7 +108,7 @@ fn pages_about_a_release_that_clients_cannot_take() {
 }
 
 #[test]
-fn the_page_about_a_suspended_webhook() {
+fn runbook_suspended_webhook() {
     let mut cluster = Cluster::machines(2);
     cluster.serve_with(&["--webhook-allow", "10.77.0.0/24", "--webhook-again", "1ms"]);
     cluster.found(&[]);
@@ -123,7 +123,7 @@ fn the_page_about_a_suspended_webhook() {
     let mut page = Page::read("webhook-suspended");
     let words = [("NAME", "chat")];
     let looked = wait_for("the webhook to be suspended", SOON, || {
-        Some(page.says("look", &At(&cluster, 0), &words)).filter(|said| said.contains("suspended: "))
+        Some(page.says("look", &At(&cluster, 0), &words)).filter(|output| output.contains("suspended: "))
     });
     let looked = looked.expect("it is given up");
     assert!(looked.contains("given up") && looked.contains("waiting"), "{looked}");

@@ -1,9 +1,9 @@
 //! Pages about disks of members: full, damaged, rolled back.
 
-use crate::cluster::disk::Disk;
+use crate::cluster::faulty_disk::Disk;
 use crate::runbooks::{At, page::Page};
+use holdfast_testkit::cluster::http_client::{self, Call};
 use holdfast_testkit::cluster::ledger::{Told, Writers, write};
-use holdfast_testkit::cluster::wire::{self, Call};
 use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
 use holdfast_testkit::wait_for;
 use std::{
@@ -21,7 +21,7 @@ fn executed(cluster: &Cluster, at: usize) {
 }
 
 #[test]
-fn the_page_about_a_full_disk() {
+fn runbook_full_disk() {
     let disk = Disk::new(24);
     let mut cluster = Cluster::machines(3);
     cluster.keep_in(0, disk.data());
@@ -35,7 +35,7 @@ fn the_page_about_a_full_disk() {
     disk.fill();
     let writers = Writers::eager(&cluster, &[1, 1, 1, 2, 2, 2, 0, 0]);
     let looked = wait_for("the full disk to be noticed", 3 * SOON, || {
-        Some(page.says("look", &At(&cluster, 0), &words)).filter(|said| said.contains("short of space"))
+        Some(page.says("look", &At(&cluster, 0), &words)).filter(|output| output.contains("short of space"))
     });
     writers.stop();
     looked.expect("told");
@@ -49,8 +49,8 @@ fn the_page_about_a_full_disk() {
     executed(&cluster, 1);
     disk.clear();
     wait_for("space to be noticed", SOON, || {
-        let said = page.says("over", &At(&cluster, 0), &words);
-        (!said.contains("short of space")).then_some(())
+        let output = page.says("over", &At(&cluster, 0), &words);
+        (!output.contains("short of space")).then_some(())
     })
     .expect("by itself");
     executed(&cluster, 0);
@@ -58,7 +58,7 @@ fn the_page_about_a_full_disk() {
 }
 
 #[test]
-fn the_page_about_a_disk_that_hangs() {
+fn runbook_hung_disk() {
     let disk = Disk::device();
     let mut cluster = Cluster::machines(3);
     cluster.keep_in(0, disk.data());
@@ -71,7 +71,8 @@ fn the_page_about_a_disk_that_hangs() {
     disk.freeze();
     let writers = Writers::start(&cluster, &[0]);
     wait_for("the disk to be missed", SOON, || {
-        Some(page.says("look", &At(&cluster, 2), &words)).filter(|said| said.contains("has not answered for"))
+        Some(page.says("look", &At(&cluster, 2), &words))
+            .filter(|output| output.contains("has not answered for"))
     })
     .expect("told");
     assert_eq!(cluster.leader_of(&ALL), Some(0), "nobody takes authority by itself");
@@ -91,8 +92,8 @@ fn the_page_about_a_disk_that_hangs() {
     executed(&cluster, 0);
     disk.thaw();
     wait_for("the disk to be found", SOON, || {
-        let said = page.says("over", &At(&cluster, 0), &words);
-        (!said.contains("has not answered for")).then_some(())
+        let output = page.says("over", &At(&cluster, 0), &words);
+        (!output.contains("has not answered for")).then_some(())
     })
     .expect("by itself");
     writers.stop().agrees(&cluster, &ALL);
@@ -123,7 +124,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn pages_about_a_damaged_record_and_an_older_copy() {
+fn runbooks_corrupt_record_and_stale_data_dir() {
     let mut cluster = Cluster::of_three();
     for at in ALL {
         executed(&cluster, at);
@@ -143,8 +144,8 @@ fn damaged(cluster: &mut Cluster, hurt: usize) {
     copy(cluster.data(hurt), &alone);
     flip(&alone);
     let alone = alone.display().to_string();
-    let said = page.says("alone", &At(cluster, hurt), &[("DATA", &alone)]);
-    assert!(said.contains("DAMAGED"), "{said}");
+    let output = page.says("alone", &At(cluster, hurt), &[("DATA", &alone)]);
+    assert!(output.contains("DAMAGED"), "{output}");
     flip(cluster.data(hurt));
     cluster.start(hurt);
     cluster.all_vote(3);
@@ -197,7 +198,7 @@ fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
 }
 
 #[test]
-fn the_page_about_an_audit_that_cannot_be_written() {
+fn runbook_unwritable_audit_log() {
     let disk = Disk::new(24);
     let mut cluster = Cluster::machines(1);
     cluster.keep_in(0, disk.data());
@@ -242,5 +243,5 @@ fn the_page_about_an_audit_that_cannot_be_written() {
 fn denied(cluster: &Cluster) {
     let headers = [("authorization", "Bearer hf_guessed")];
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };
-    assert_eq!(wire::call(cluster.host(0), &call, ANSWER).expect("an answer").status, 401);
+    assert_eq!(http_client::call(cluster.host(0), &call, ANSWER).expect("an answer").status, 401);
 }

@@ -67,8 +67,8 @@ impl Site {
     /// Declares an image, and waits for nothing.
     fn declare(&self, image: &str) {
         fs::write(self.platform.dir().join("holdfast.toml"), self.manifest(image)).expect("a manifest");
-        let said = self.platform.cli(&["apply", "--yes", "--no-wait"]).expect("an answer");
-        said.executed().expect("declared");
+        let output = self.platform.cli(&["apply", "--yes", "--no-wait"]).expect("an answer");
+        output.executed().expect("declared");
     }
 
     /// Waits until this version answers by way of the edge.
@@ -100,7 +100,7 @@ impl Site {
 }
 
 #[test]
-fn pages_about_roles_that_are_gone() {
+fn runbooks_roles_down() {
     let mut site = Site::new();
     site.serve();
     let before = site.one().main();
@@ -198,8 +198,8 @@ fn cut_off(site: &mut Site) {
     let agent = site.platform.process(Role::Agent).expect("it runs").pid();
     holdfast_testkit::kill(agent, libc::SIGSTOP);
     wait_for("its silence to be seen", SOON, || {
-        let said = page.says("look", site, &[]);
-        let row = said.lines().find(|line| line.starts_with("agent "))?;
+        let output = page.says("look", site, &[]);
+        let row = output.lines().find(|line| line.starts_with("agent "))?;
         ["4s ago", "5s ago", "6s ago", "7s ago"].iter().any(|age| row.contains(age)).then_some(())
     })
     .expect("it is told");
@@ -222,7 +222,7 @@ fn an_instance(site: &Site) {
 }
 
 #[test]
-fn pages_about_deploys_that_wait() {
+fn runbooks_stalled_deploys() {
     let mut site = Site::new();
     let disk = SmallDisk::at(&site.platform.data(Role::Agent));
     site.serve();
@@ -307,8 +307,8 @@ fn a_full_host(site: &Site, disk: &SmallDisk) {
         nodes.contains("disk_full").then_some(())
     })
     .expect("said");
-    let said = site.platform.cli(&["scale", "web=2", "--no-wait"]).expect("an answer");
-    said.executed().expect("declared");
+    let output = site.platform.cli(&["scale", "web=2", "--no-wait"]).expect("an answer");
+    output.executed().expect("declared");
     page.walk("look", site, &words);
     site.answered("v1");
     page.walk("drain", site, &words);

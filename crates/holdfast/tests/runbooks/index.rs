@@ -4,7 +4,7 @@ use crate::runbooks::page::{Words, filled, folder, steps};
 use std::{fs, path::Path};
 
 #[test]
-fn words_are_filled_in_where_they_stand_alone() {
+fn placeholders_are_replaced_as_whole_words() {
     let words: Words<'_> = &[("NODE", "two"), ("DATA", "/d"), ("HOST:PORT", "h:1")];
     assert_eq!(filled("x NODE --data-dir DATA DATA.older", words), "x two --data-dir /d /d.older");
     assert_eq!(filled("NODES --peer HOST:PORT DATA/log METADATA", words), "NODES --peer h:1 /d/log METADATA");
@@ -12,7 +12,7 @@ fn words_are_filled_in_where_they_stand_alone() {
 
 /// Every page is walked by a test here, and every step of it: [`Page`] sees to the steps.
 #[test]
-fn every_page_is_walked() {
+fn every_runbook_has_a_test() {
     let walks = [
         "audit.rs",
         "certificates.rs",

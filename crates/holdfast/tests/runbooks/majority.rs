@@ -8,7 +8,7 @@ use holdfast_testkit::wait_for;
 const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
-fn the_page_about_a_lost_majority() {
+fn runbook_lost_quorum() {
     let mut cluster = Cluster::of_three();
     let mut page = Page::read("majority-lost");
     let line = write(&cluster, 0);
@@ -22,8 +22,8 @@ fn the_page_about_a_lost_majority() {
         page.says("look", &At(&cluster, left), &[]).contains("no quorum").then_some(())
     })
     .expect("it is told");
-    let said = page.says("fence", &At(&cluster, left), &[]);
-    assert!(said.contains("fence"), "{said}");
+    let output = page.says("fence", &At(&cluster, left), &[]);
+    assert!(output.contains("fence"), "{output}");
     // The others come back, and the one that is fenced follows.
     cluster.start(leader);
     cluster.start(other);

@@ -17,7 +17,7 @@ fn written(cluster: &Cluster, at: usize) -> String {
 }
 
 #[test]
-fn pages_about_members_and_their_leader() {
+fn runbooks_members_and_leader() {
     let made = Made { members: 3, spare: 1, flags: &["--failover", "operator"] };
     let mut cluster = Cluster::of(made);
     written(&cluster, 0);
@@ -130,8 +130,8 @@ fn a_clock_is_wrong(cluster: &mut Cluster) {
     cluster.set_clock(1, "+3h");
     cluster.start(1);
     let looked = wait_for("the others to notice", SOON, || {
-        let said = page.says("look", &At(cluster, 0), &[]);
-        said.contains("two: its clock is 3h ahead of the others").then_some(said)
+        let output = page.says("look", &At(cluster, 0), &[]);
+        output.contains("two: its clock is 3h ahead of the others").then_some(output)
     });
     let looked = looked.expect("told");
     assert!(looked.contains("timedatectl"), "{looked}");

@@ -65,7 +65,7 @@ impl Page {
     pub fn walk(&mut self, step: &str, machine: &dyn Machine, words: Words<'_>) -> Vec<Cli> {
         let found = self.steps.iter().find(|found| found.name == step);
         let found = found.unwrap_or_else(|| panic!("{} has no step {step}", self.name));
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         for line in &found.lines {
             let command = filled(&line.command, words);
             let typed: Vec<String> = line.typed.iter().map(|typed| filled(typed, words)).collect();
@@ -83,16 +83,16 @@ impl Page {
                 "{}, step {step}: $ {command}\n{}{}",
                 self.name, ran.stdout, ran.stderr
             );
-            said.push(ran);
+            outputs.push(ran);
         }
         self.walked.insert(step.to_owned());
-        said
+        outputs
     }
 
     /// The same, with all that was said in one text.
     pub fn says(&mut self, step: &str, machine: &dyn Machine, words: Words<'_>) -> String {
-        let said = self.walk(step, machine, words);
-        said.into_iter().map(|said| said.stdout + &said.stderr).collect()
+        let output = self.walk(step, machine, words);
+        output.into_iter().map(|output| output.stdout + &output.stderr).collect()
     }
 }
 

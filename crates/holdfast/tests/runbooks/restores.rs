@@ -31,7 +31,7 @@ fn nobody_apart(site: &Site) {
 }
 
 #[test]
-fn pages_about_backups_and_restores() {
+fn runbooks_backups_and_restores() {
     let mut site = Site::new();
     let (mut page, mut failing) = (Page::read("restore"), Page::read("backup-failing"));
     let place = site.platform.dir().join("backups");
@@ -158,8 +158,8 @@ fn another_log(site: &mut Site, data: &str) {
 
 /// A time as people write it.
 fn date(seconds: u64) -> String {
-    let said = std::process::Command::new("date")
+    let output = std::process::Command::new("date")
         .args(["-u", "-d", &format!("@{seconds}"), "+%Y-%m-%dT%H:%M:%SZ"])
         .output();
-    String::from_utf8(said.expect("date").stdout).expect("text").trim().to_owned()
+    String::from_utf8(output.expect("date").stdout).expect("text").trim().to_owned()
 }

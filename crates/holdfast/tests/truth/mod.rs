@@ -1,9 +1,9 @@
 //! The real command line against a server that cuts, lies and refuses: whatever happens, the exit
 //! code and the words must be what can be known, and a write must have been sent at most once.
 
-mod guarded;
-mod lost;
-mod offline;
+mod confirmations;
+mod lost_responses;
+mod offline_fence;
 
 use serde_json::{Value, json};
 use std::{
@@ -190,23 +190,23 @@ fn losing(verdict: Value) -> Fake {
 }
 
 #[test]
-fn nobody_there_is_exit_6_and_nothing_was_sent() {
+fn unreachable_server_exits_6_and_sends_nothing() {
     let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
     for args in [&["scale", "web=3"][..], &["status"], &["apps"], &["events"]] {
-        let said = holdfast(&format!("http://127.0.0.1:{port}"), args);
-        assert_eq!(said.code, 6, "{args:?}: {}", said.err);
-        assert!(said.err.contains("nothing was sent"), "{}", said.err);
-        assert!(said.err.contains("next: holdfast up"), "{}", said.err);
-        assert_eq!(said.out, "");
+        let output = holdfast(&format!("http://127.0.0.1:{port}"), args);
+        assert_eq!(output.code, 6, "{args:?}: {}", output.err);
+        assert!(output.err.contains("nothing was sent"), "{}", output.err);
+        assert!(output.err.contains("next: holdfast up"), "{}", output.err);
+        assert_eq!(output.out, "");
     }
 }
 
 #[test]
-fn an_answer_is_printed_as_a_receipt() {
+fn response_is_printed_as_receipt() {
     let fake = Fake::start(|_| Reaction::Answer(200, receipt()));
-    let said = scale(&fake.url);
+    let output = scale(&fake.url);
     assert_eq!(
-        (said.code, said.out.as_str()),
+        (output.code, output.out.as_str()),
         (0, &*format!("executed  request {ID}  event 42 (scale.set)\n"))
     );
     let writes = fake.writes();
@@ -221,13 +221,13 @@ fn an_answer_is_printed_as_a_receipt() {
 }
 
 #[test]
-fn a_lost_answer_is_looked_up_in_the_log_and_never_sent_again() {
+fn lost_response_is_looked_up_and_not_retried() {
     let executed = || state("executed", true, Some(42), None, None);
     let fake = losing(executed());
-    let said = scale(&fake.url);
-    assert_eq!(said.code, 0, "{}", said.err);
-    assert!(said.err.contains("the log says: executed at event 42"), "{}", said.err);
-    assert!(said.out.contains("event 42 (scale.set)"), "{}", said.out);
+    let output = scale(&fake.url);
+    assert_eq!(output.code, 0, "{}", output.err);
+    assert!(output.err.contains("the log says: executed at event 42"), "{}", output.err);
+    assert!(output.out.contains("event 42 (scale.set)"), "{}", output.out);
     assert_eq!(fake.writes().len(), 1);
 
     let cases = [
@@ -246,16 +246,16 @@ fn a_lost_answer_is_looked_up_in_the_log_and_never_sent_again() {
     ];
     for (verdict, code, words) in cases {
         let fake = losing(verdict);
-        let said = scale(&fake.url);
-        assert_eq!(said.code, code, "{}", said.err);
-        assert!(said.err.contains(words), "{words}: {}", said.err);
-        assert_eq!(said.out, "");
+        let output = scale(&fake.url);
+        assert_eq!(output.code, code, "{}", output.err);
+        assert!(output.err.contains(words), "{words}: {}", output.err);
+        assert_eq!(output.out, "");
         assert_eq!(fake.writes().len(), 1);
     }
 }
 
 #[test]
-fn an_answer_cut_at_any_length_is_looked_up() {
+fn truncated_response_is_looked_up() {
     for part in [0, 1, 20, 70, 100, 150] {
         let fake = Fake::start(move |request| match request.line.starts_with("POST") {
             true => Reaction::Part(part, receipt()),
@@ -264,21 +264,21 @@ fn an_answer_cut_at_any_length_is_looked_up() {
             }
             false => Reaction::Answer(200, scaled()),
         });
-        let said = scale(&fake.url);
-        assert_eq!(said.code, 0, "{part}: {}", said.err);
-        assert!(said.out.starts_with(&format!("executed  request {ID}")), "{part}: {}", said.out);
+        let output = scale(&fake.url);
+        assert_eq!(output.code, 0, "{part}: {}", output.err);
+        assert!(output.out.starts_with(&format!("executed  request {ID}")), "{part}: {}", output.out);
         assert_eq!(fake.writes().len(), 1, "{part}");
     }
 }
 
 #[test]
-fn what_nobody_can_say_is_exit_7_with_both_ways_on() {
+fn unknown_outcome_exits_7_with_both_next_steps() {
     for fake in [losing(state("not_seen", false, None, None, None)), Fake::start(|_| Reaction::Cut)] {
-        let said = scale(&fake.url);
-        assert_eq!(said.code, 7, "{}", said.err);
-        assert!(said.err.contains(&format!("holdfast requests show {ID}")), "{}", said.err);
-        assert!(said.err.contains(&format!("holdfast requests void {ID}")), "{}", said.err);
-        assert_eq!(said.out, "");
+        let output = scale(&fake.url);
+        assert_eq!(output.code, 7, "{}", output.err);
+        assert!(output.err.contains(&format!("holdfast requests show {ID}")), "{}", output.err);
+        assert!(output.err.contains(&format!("holdfast requests void {ID}")), "{}", output.err);
+        assert_eq!(output.out, "");
         assert_eq!(fake.writes().len(), 1);
     }
 }
@@ -300,12 +300,12 @@ fn every_refusal_has_its_exit_code() {
     ];
     for (code, status, outcome, exit) in cases {
         let fake = Fake::start(move |_| Reaction::Answer(status, problem(code, status, outcome)));
-        let said = scale(&fake.url);
-        assert_eq!(said.code, exit, "{code}: {}", said.err);
-        assert!(said.err.contains("told by the server"), "{}", said.err);
+        let output = scale(&fake.url);
+        assert_eq!(output.code, exit, "{code}: {}", output.err);
+        assert!(output.err.contains("told by the server"), "{}", output.err);
         assert_eq!(fake.count(), 1, "{code}: asked for no more");
-        let said = holdfast(&fake.url, &["status"]);
-        assert_eq!(said.code, exit, "{code}, reading: {}", said.err);
+        let output = holdfast(&fake.url, &["status"]);
+        assert_eq!(output.code, exit, "{code}, reading: {}", output.err);
     }
     let fake = Fake::start(|request| match request.line.starts_with("POST") {
         true => Reaction::Answer(504, problem("unknown_outcome", 504, "unknown")),
@@ -328,9 +328,9 @@ fn with_json_an_error_is_one_problem_object() {
         (&fake.url, &["apply", "--json"], "invalid_manifest", 2),
     ];
     for (url, args, code, exit) in cases {
-        let said = holdfast(url, args);
-        assert_eq!((said.code, said.out.as_str()), (exit, ""), "{args:?}: {}", said.err);
-        let value: Value = serde_json::from_str(said.err.trim()).expect("one object");
+        let output = holdfast(url, args);
+        assert_eq!((output.code, output.out.as_str()), (exit, ""), "{args:?}: {}", output.err);
+        let value: Value = serde_json::from_str(output.err.trim()).expect("one object");
         assert_eq!(value["code"], code, "{args:?}: {value}");
         assert_eq!(value["outcome"], "not_executed", "{args:?}: {value}");
     }
@@ -390,34 +390,34 @@ fn apply(fake: &Fake, more: &[&str]) -> Said {
 }
 
 #[test]
-fn apply_without_a_yes_and_without_a_terminal_sends_nothing() {
+fn non_interactive_apply_without_yes_sends_nothing() {
     let fake = deploying("succeeded");
-    let said = apply(&fake, &[]);
-    assert_eq!(said.code, 5, "{}", said.err);
-    assert!(said.err.contains("--yes"), "{}", said.err);
-    assert!(said.err.contains("  + app = shop"), "the difference is shown: {}", said.err);
+    let output = apply(&fake, &[]);
+    assert_eq!(output.code, 5, "{}", output.err);
+    assert!(output.err.contains("--yes"), "{}", output.err);
+    assert!(output.err.contains("  + app = shop"), "the difference is shown: {}", output.err);
     assert!(fake.writes().is_empty());
-    let said = apply(&fake, &["--plan"]);
-    assert_eq!(said.code, 0, "{}", said.err);
-    assert!(said.out.contains("  + app = shop"), "{}", said.out);
+    let output = apply(&fake, &["--plan"]);
+    assert_eq!(output.code, 0, "{}", output.err);
+    assert!(output.out.contains("  + app = shop"), "{}", output.out);
     assert!(fake.writes().is_empty());
 }
 
 #[test]
 fn apply_waits_for_the_deploy_and_prints_a_receipt() {
     let fake = deploying("succeeded");
-    let said = apply(&fake, &["--yes"]);
-    assert_eq!(said.code, 0, "{}", said.err);
+    let output = apply(&fake, &["--yes"]);
+    assert_eq!(output.code, 0, "{}", output.err);
     assert!(
-        said.err.contains("warning: mind the gap") && said.err.contains("placed web on one"),
+        output.err.contains("warning: mind the gap") && output.err.contains("placed web on one"),
         "{}",
-        said.err
+        output.err
     );
-    assert!(said.out.contains("events 6–7 (release.created, …, deploy.started)"), "{}", said.out);
-    assert!(said.out.contains(&format!("release 3  sha256:{}", "a".repeat(64))), "{}", said.out);
-    assert!(said.out.contains(&format!("deploy {DEPLOY}  succeeded after ")), "{}", said.out);
-    let said = apply(&fake, &["--yes", "--json"]);
-    let value: Value = serde_json::from_str(&said.out).expect("one object");
+    assert!(output.out.contains("events 6–7 (release.created, …, deploy.started)"), "{}", output.out);
+    assert!(output.out.contains(&format!("release 3  sha256:{}", "a".repeat(64))), "{}", output.out);
+    assert!(output.out.contains(&format!("deploy {DEPLOY}  succeeded after ")), "{}", output.out);
+    let output = apply(&fake, &["--yes", "--json"]);
+    let value: Value = serde_json::from_str(&output.out).expect("one object");
     assert_eq!(
         (&value["request_id"], &value["deploy"]["state"]),
         (&json!(ID), &json!("succeeded")),
@@ -426,7 +426,7 @@ fn apply_waits_for_the_deploy_and_prints_a_receipt() {
 }
 
 #[test]
-fn with_json_an_apply_that_fails_leaves_its_problem_alone_on_standard_error() {
+fn json_failed_apply_prints_only_problem_to_stderr() {
     let refusing = Fake::start(|request| {
         if request.line.contains("plan=true") {
             Reaction::Answer(200, plan(json!([{ "path": "app", "before": null, "after": "shop" }])))
@@ -435,30 +435,30 @@ fn with_json_an_apply_that_fails_leaves_its_problem_alone_on_standard_error() {
         }
     });
     for (fake, code) in [(refusing, "conflict"), (deploying("failed"), "deploy_failed")] {
-        let said = apply(&fake, &["--yes", "--json"]);
-        let value: Value = serde_json::from_str(said.err.trim())
-            .unwrap_or_else(|error| panic!("{error}: one object and no warning before it: {}", said.err));
+        let output = apply(&fake, &["--yes", "--json"]);
+        let value: Value = serde_json::from_str(output.err.trim())
+            .unwrap_or_else(|error| panic!("{error}: one object and no warning before it: {}", output.err));
         assert_eq!(value["code"], code, "{value}");
     }
 }
 
 #[test]
-fn a_failed_deploy_is_exit_1_with_its_reason_and_the_way_back() {
-    let said = apply(&deploying("failed"), &["--yes"]);
-    assert_eq!(said.code, 1, "{}", said.err);
-    assert!(said.err.contains("failed: oom_killed: at its cap"), "{}", said.err);
-    assert!(said.err.contains("next: holdfast rollback 2 --app shop"), "{}", said.err);
-    assert!(said.out.contains(&format!("executed  request {ID}")), "{}", said.out);
+fn failed_deploy_exits_1_with_reason_and_rollback_hint() {
+    let output = apply(&deploying("failed"), &["--yes"]);
+    assert_eq!(output.code, 1, "{}", output.err);
+    assert!(output.err.contains("failed: oom_killed: at its cap"), "{}", output.err);
+    assert!(output.err.contains("next: holdfast rollback 2 --app shop"), "{}", output.err);
+    assert!(output.out.contains(&format!("executed  request {ID}")), "{}", output.out);
 }
 
 #[test]
-fn a_deploy_that_goes_on_past_the_timeout_is_exit_7_and_says_how_to_wait() {
-    let said = apply(&deploying("rolling"), &["--yes", "--timeout", "600ms"]);
-    assert_eq!(said.code, 7, "{}", said.err);
-    assert!(said.err.contains(&format!("next: holdfast wait {DEPLOY}")), "{}", said.err);
-    let said = apply(&deploying("rolling"), &["--yes", "--no-wait"]);
-    assert_eq!(said.code, 0, "{}", said.err);
-    assert!(said.out.contains(&format!("deploy {DEPLOY}  under way")), "{}", said.out);
+fn deploy_timeout_exits_7_with_wait_hint() {
+    let output = apply(&deploying("rolling"), &["--yes", "--timeout", "600ms"]);
+    assert_eq!(output.code, 7, "{}", output.err);
+    assert!(output.err.contains(&format!("next: holdfast wait {DEPLOY}")), "{}", output.err);
+    let output = apply(&deploying("rolling"), &["--yes", "--no-wait"]);
+    assert_eq!(output.code, 0, "{}", output.err);
+    assert!(output.out.contains(&format!("deploy {DEPLOY}  under way")), "{}", output.out);
 }
 
 /// How reading goes wrong after a write was executed.
@@ -489,11 +489,11 @@ fn silent_after(receipt: Value, loss: Loss) -> Fake {
 }
 
 /// What was executed, and cannot be followed any further: exit 7, never a word against the write.
-fn still_going(said: &Said, next: &str, about: &str) {
-    assert_eq!(said.code, 7, "{about}: {}", said.err);
-    assert!(said.out.contains("executed"), "{about}: the receipt is printed: {}", said.out);
-    assert!(!said.out.contains("nothing changed"), "{about}: {}", said.out);
-    let last = said.err.lines().last().unwrap_or_default();
+fn still_going(output: &Said, next: &str, about: &str) {
+    assert_eq!(output.code, 7, "{about}: {}", output.err);
+    assert!(output.out.contains("executed"), "{about}: the receipt is printed: {}", output.out);
+    assert!(!output.out.contains("nothing changed"), "{about}: {}", output.out);
+    let last = output.err.lines().last().unwrap_or_default();
     let problem: Value = serde_json::from_str(last).expect("one problem object");
     assert_eq!(problem["code"], "still_going", "{about}: {problem}");
     assert_eq!(problem["outcome"], "executed", "{about}: {problem}");
@@ -504,7 +504,7 @@ fn still_going(said: &Said, next: &str, about: &str) {
 }
 
 #[test]
-fn no_reading_that_fails_speaks_for_a_write_that_was_executed() {
+fn failed_read_does_not_mask_executed_write() {
     for loss in [Loss::Gone, Loss::Cuts, Loss::Unavailable, Loss::Unauthenticated] {
         let fake = silent_after(receipt(), loss);
         let args = ["scale", "web=3", "--request-id", ID, "--timeout", "1s", "--json"];
@@ -515,8 +515,8 @@ fn no_reading_that_fails_speaks_for_a_write_that_was_executed() {
         );
         assert_eq!(fake.writes().len(), 1);
         let fake = silent_after(applied(), loss);
-        let said = apply(&fake, &["--yes", "--timeout", "1s", "--json"]);
-        still_going(&said, &format!("holdfast wait {DEPLOY} --app shop"), &format!("apply, {loss:?}"));
+        let output = apply(&fake, &["--yes", "--timeout", "1s", "--json"]);
+        still_going(&output, &format!("holdfast wait {DEPLOY} --app shop"), &format!("apply, {loss:?}"));
         assert_eq!(fake.writes().len(), 1);
     }
 }
@@ -547,24 +547,28 @@ fn forgetful(failures: usize) -> Fake {
 }
 
 #[test]
-fn events_that_were_not_read_are_not_events_that_did_not_happen() {
+fn unreadable_events_are_not_reported_as_no_changes() {
     let fake = forgetful(2);
-    let said = apply(&fake, &["--yes"]);
-    assert_eq!(said.code, 1, "read again, and the deploy that failed is found: {}", said.err);
-    assert!(said.out.contains(&format!("deploy {DEPLOY}  failed")), "{}", said.out);
+    let output = apply(&fake, &["--yes"]);
+    assert_eq!(output.code, 1, "read again, and the deploy that failed is found: {}", output.err);
+    assert!(output.out.contains(&format!("deploy {DEPLOY}  failed")), "{}", output.out);
 
     let fake = forgetful(usize::MAX);
-    let said = apply(&fake, &["--yes", "--json"]);
-    still_going(&said, "holdfast wait converged --app shop", "apply");
+    let output = apply(&fake, &["--yes", "--json"]);
+    still_going(&output, "holdfast wait converged --app shop", "apply");
     let fake = forgetful(usize::MAX);
-    let said = apply(&fake, &["--yes", "--no-wait"]);
-    assert_eq!(said.code, 0, "executed, and nothing else was asked for: {}", said.err);
-    assert!(said.out.contains("could not be read") && !said.out.contains("nothing changed"), "{}", said.out);
+    let output = apply(&fake, &["--yes", "--no-wait"]);
+    assert_eq!(output.code, 0, "executed, and nothing else was asked for: {}", output.err);
+    assert!(
+        output.out.contains("could not be read") && !output.out.contains("nothing changed"),
+        "{}",
+        output.out
+    );
     assert_eq!(fake.writes().len(), 1);
 }
 
 #[test]
-fn who_reads_the_receipt_does_not_change_the_outcome() {
+fn unwritable_stdout_does_not_change_write_exit_code() {
     let closed = || Stdio::from(std::io::pipe().expect("a pipe").1);
     let full = || Stdio::from(std::fs::File::options().write(true).open("/dev/full").expect("/dev/full"));
     let (_dir, path) = manifest();
@@ -572,9 +576,9 @@ fn who_reads_the_receipt_does_not_change_the_outcome() {
     for (state, exit) in [("failed", 1), ("succeeded", 0)] {
         let fake = deploying(state);
         for (stdout, about) in [(closed(), "closed"), (full(), "full")] {
-            let said = holdfast_into(&fake.url, &args, stdout);
-            assert_eq!(said.code, exit, "{state}, {about}: {}", said.err);
-            assert!(said.err.contains("standard output cannot be written"), "{about}: {}", said.err);
+            let output = holdfast_into(&fake.url, &args, stdout);
+            assert_eq!(output.code, exit, "{state}, {about}: {}", output.err);
+            assert!(output.err.contains("standard output cannot be written"), "{about}: {}", output.err);
         }
         let wait = ["wait", DEPLOY];
         assert_eq!(holdfast_into(&fake.url, &wait, closed()).code, exit, "waiting, {state}");
@@ -589,37 +593,38 @@ fn who_reads_the_receipt_does_not_change_the_outcome() {
 }
 
 #[test]
-fn rollback_to_wherever_asks_first() {
+fn rollback_without_target_requires_confirmation() {
     let fake = deploying("succeeded");
-    let said = holdfast(&fake.url, &["rollback"]);
-    assert_eq!(said.code, 5, "{}", said.err);
-    assert!(said.err.contains("--yes"), "{}", said.err);
+    let output = holdfast(&fake.url, &["rollback"]);
+    assert_eq!(output.code, 5, "{}", output.err);
+    assert!(output.err.contains("--yes"), "{}", output.err);
     assert!(fake.writes().is_empty(), "nothing was sent");
     for args in [&["rollback", "--yes"][..], &["rollback", "2"]] {
-        let said = holdfast(&fake.url, args);
-        assert_eq!(said.code, 0, "{args:?}: {}", said.err);
+        let output = holdfast(&fake.url, args);
+        assert_eq!(output.code, 0, "{args:?}: {}", output.err);
     }
     assert_eq!(fake.writes().len(), 2);
 }
 
 #[test]
-fn nothing_to_change_and_a_bad_manifest_send_nothing() {
+fn no_op_apply_and_invalid_manifest_send_nothing() {
     let fake = Fake::start(|_| Reaction::Answer(200, plan(json!([]))));
     let (_dir, path) = manifest();
-    let said = holdfast(&fake.url, &["apply", "-f", &path]);
-    assert_eq!(said.code, 0, "{}", said.err);
-    assert!(said.out.contains("nothing to change"), "{}", said.out);
+    let output = holdfast(&fake.url, &["apply", "-f", &path]);
+    assert_eq!(output.code, 0, "{}", output.err);
+    assert!(output.out.contains("nothing to change"), "{}", output.out);
     assert!(fake.writes().is_empty());
 
     let (dir, path) = manifest();
     std::fs::write(dir.path().join("holdfast.toml"), "schema = 1\nap = \"shop\"\n").expect("written");
     let before = fake.count();
-    let said = holdfast(&fake.url, &["apply", "-f", &path, "--yes"]);
-    assert_eq!(said.code, 2, "{}", said.err);
+    let output = holdfast(&fake.url, &["apply", "-f", &path, "--yes"]);
+    assert_eq!(output.code, 2, "{}", output.err);
     assert!(
-        said.err.contains("holdfast.toml:2:1: unknown key `ap`") && said.err.contains("did you mean `app`?"),
+        output.err.contains("holdfast.toml:2:1: unknown key `ap`")
+            && output.err.contains("did you mean `app`?"),
         "{}",
-        said.err
+        output.err
     );
     assert_eq!(fake.count(), before, "nothing was asked");
 }
@@ -633,16 +638,16 @@ fn a_request_that_was_not_seen_can_be_voided() {
             Reaction::Answer(200, state("not_seen", false, None, None, None))
         }
     });
-    let said = holdfast(&fake.url, &["requests", "show", ID]);
-    assert_eq!(said.code, 7, "{}", said.err);
-    assert!(said.err.contains(&format!("holdfast requests void {ID}")), "{}", said.err);
-    let said = holdfast(&fake.url, &["requests", "void", ID]);
-    assert_eq!(said.code, 0, "{}", said.err);
-    assert!(said.out.contains("voided at event 50"), "{}", said.out);
+    let output = holdfast(&fake.url, &["requests", "show", ID]);
+    assert_eq!(output.code, 7, "{}", output.err);
+    assert!(output.err.contains(&format!("holdfast requests void {ID}")), "{}", output.err);
+    let output = holdfast(&fake.url, &["requests", "void", ID]);
+    assert_eq!(output.code, 0, "{}", output.err);
+    assert!(output.out.contains("voided at event 50"), "{}", output.out);
 }
 
 #[test]
-fn what_cannot_be_understood_is_exit_2() {
+fn usage_error_exits_2() {
     for args in [
         &["scale", "web"][..],
         &["scale", "web=1000000"],
@@ -651,9 +656,9 @@ fn what_cannot_be_understood_is_exit_2() {
         &["frobnicate"],
         &["wait", "forever"],
     ] {
-        let said = holdfast("http://127.0.0.1:1", args);
-        assert_eq!(said.code, 2, "{args:?}: {}", said.err);
-        assert_eq!(said.out, "", "{args:?}");
+        let output = holdfast("http://127.0.0.1:1", args);
+        assert_eq!(output.code, 2, "{args:?}: {}", output.err);
+        assert_eq!(output.out, "", "{args:?}");
     }
     assert_eq!(holdfast("http://127.0.0.1:1", &["--version"]).code, 0);
     assert_eq!(holdfast("ftp://127.0.0.1", &["status"]).code, 2);
@@ -676,59 +681,59 @@ fn rolling_already(state: &'static str) -> Fake {
 }
 
 #[test]
-fn an_apply_of_what_rolls_out_already_ends_as_that_does() {
+fn apply_reports_outcome_of_rollout_in_progress() {
     let (_dir, path) = manifest();
     let run = |state, more: &[&str]| {
         let fake = rolling_already(state);
-        let said = holdfast(&fake.url, &[&["apply", "-f", &path, "--yes"], more].concat());
+        let output = holdfast(&fake.url, &[&["apply", "-f", &path, "--yes"], more].concat());
         assert!(fake.writes().is_empty(), "nothing is sent");
-        said
+        output
     };
-    let said = run("failed", &[]);
-    assert_eq!(said.code, 1, "{}", said.err);
-    assert!(said.err.contains("oom_killed"), "{}", said.err);
-    let said = run("succeeded", &[]);
-    assert_eq!(said.code, 0, "{}", said.err);
-    assert!(said.out.contains(&format!("deploy {DEPLOY}  succeeded")), "{}", said.out);
-    let said = run("rolling", &["--timeout", "600ms"]);
-    assert_eq!(said.code, 7, "{}", said.err);
-    let said = run("failed", &["--no-wait"]);
-    assert_eq!(said.code, 0, "{}", said.err);
-    assert!(said.out.contains("nothing to change"), "{}", said.out);
+    let output = run("failed", &[]);
+    assert_eq!(output.code, 1, "{}", output.err);
+    assert!(output.err.contains("oom_killed"), "{}", output.err);
+    let output = run("succeeded", &[]);
+    assert_eq!(output.code, 0, "{}", output.err);
+    assert!(output.out.contains(&format!("deploy {DEPLOY}  succeeded")), "{}", output.out);
+    let output = run("rolling", &["--timeout", "600ms"]);
+    assert_eq!(output.code, 7, "{}", output.err);
+    let output = run("failed", &["--no-wait"]);
+    assert_eq!(output.code, 0, "{}", output.err);
+    assert!(output.out.contains("nothing to change"), "{}", output.out);
 }
 
 #[test]
-fn a_named_request_is_sent_even_when_nothing_would_change() {
+fn no_op_request_with_explicit_id_is_still_sent() {
     let fake = rolling_already("succeeded");
-    let said = apply(&fake, &[]);
-    assert_eq!(said.code, 0, "{}", said.err);
+    let output = apply(&fake, &[]);
+    assert_eq!(output.code, 0, "{}", output.err);
     assert_eq!(fake.writes().len(), 1);
-    assert!(said.out.contains(&format!("executed  request {ID}")), "{}", said.out);
-    assert!(said.out.contains(&format!("deploy {DEPLOY}  succeeded after")), "{}", said.out);
+    assert!(output.out.contains(&format!("executed  request {ID}")), "{}", output.out);
+    assert!(output.out.contains(&format!("deploy {DEPLOY}  succeeded after")), "{}", output.out);
 }
 
 #[test]
-fn a_deploy_that_is_not_over_in_time_says_what_it_waits_for() {
+fn deploy_timeout_reports_what_is_pending() {
     let fake = Fake::start(|_| {
         let mut row = deploy_row("rolling");
         row["reason"] = json!("web: 0 of 1 available: 0002 preparing on one, disk_full");
         Reaction::Answer(200, row)
     });
-    let said = holdfast(&fake.url, &["wait", DEPLOY, "--timeout", "600ms"]);
-    assert_eq!(said.code, 7, "{}", said.err);
-    assert!(said.err.contains("preparing on one, disk_full"), "{}", said.err);
+    let output = holdfast(&fake.url, &["wait", DEPLOY, "--timeout", "600ms"]);
+    assert_eq!(output.code, 7, "{}", output.err);
+    assert!(output.err.contains("preparing on one, disk_full"), "{}", output.err);
 }
 
 #[test]
-fn an_event_that_is_not_there_yet_is_waited_for() {
+fn waits_for_future_event() {
     let ahead = || {
         let mut problem = problem("invalid_request", 400, "not_executed");
         problem["path"] = json!("after");
         Reaction::Answer(400, problem)
     };
     let fake = Fake::start(move |_| ahead());
-    let said = holdfast(&fake.url, &["wait", "42", "--timeout", "600ms"]);
-    assert_eq!(said.code, 7, "{}", said.err);
+    let output = holdfast(&fake.url, &["wait", "42", "--timeout", "600ms"]);
+    assert_eq!(output.code, 7, "{}", output.err);
     let mut left = 2;
     let fake = Fake::start(move |_| {
         if left > 0 {
@@ -737,17 +742,17 @@ fn an_event_that_is_not_there_yet_is_waited_for() {
         }
         Reaction::Answer(200, page("deploy.started", "deploy", DEPLOY))
     });
-    let said = holdfast(&fake.url, &["wait", "42", "--timeout", "20s"]);
-    assert_eq!(said.code, 0, "{}", said.err);
-    assert!(said.out.contains("deploy.started"), "{}", said.out);
+    let output = holdfast(&fake.url, &["wait", "42", "--timeout", "20s"]);
+    assert_eq!(output.code, 0, "{}", output.err);
+    assert!(output.out.contains("deploy.started"), "{}", output.out);
     // One that this token may not see is there all the same, and the next one is not it.
     let fake = Fake::start(|_| Reaction::Answer(200, page("deploy.started", "deploy", DEPLOY)));
-    let said = holdfast(&fake.url, &["wait", "41"]);
-    assert_eq!((said.code, said.out.as_str()), (0, ""), "{}", said.err);
+    let output = holdfast(&fake.url, &["wait", "41"]);
+    assert_eq!((output.code, output.out.as_str()), (0, ""), "{}", output.err);
 }
 
 #[test]
-fn what_is_as_declared_is_explained_and_what_is_not_there_is_not_found() {
+fn explain_reports_converged_process_or_not_found() {
     let fake = Fake::start(|request| {
         let path = request.line.split(['?', ' ']).nth(1).unwrap_or_default();
         Reaction::Answer(
@@ -763,9 +768,9 @@ fn what_is_as_declared_is_explained_and_what_is_not_there_is_not_found() {
             },
         )
     });
-    let said = holdfast(&fake.url, &["explain", "web"]);
-    assert_eq!((said.code, said.out.as_str()), (0, "web: as declared, 2 of 2 ready\n"), "{}", said.err);
-    let said = holdfast(&fake.url, &["explain", "wbe"]);
-    assert_eq!(said.code, 4, "{}", said.err);
-    assert!(said.err.contains("nothing in shop/prod is called \"wbe\"; it has web"), "{}", said.err);
+    let output = holdfast(&fake.url, &["explain", "web"]);
+    assert_eq!((output.code, output.out.as_str()), (0, "web: as declared, 2 of 2 ready\n"), "{}", output.err);
+    let output = holdfast(&fake.url, &["explain", "wbe"]);
+    assert_eq!(output.code, 4, "{}", output.err);
+    assert!(output.err.contains("nothing in shop/prod is called \"wbe\"; it has web"), "{}", output.err);
 }

@@ -1,6 +1,6 @@
 //! Files go into and out of a volume through the server.
 
-use crate::volumes::scene::{Scene, assert_refused, assert_says};
+use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, assert_says};
 use holdfast_testkit::{Database, Outcome};
 use std::{
     fs,
@@ -11,100 +11,106 @@ use std::{
 
 const APP: &str = Database::Sqlite.name();
 
-fn scale(scene: &Scene, replicas: &str) -> Outcome {
-    scene.run(&["scale", &format!("db={replicas}"), "--app", APP, "--no-wait"]).map(drop)
+fn scale(cluster: &VolumeCluster, replicas: &str) -> Outcome {
+    cluster.run(&["scale", &format!("db={replicas}"), "--app", APP, "--no-wait"]).map(drop)
 }
 
 /// Starts `volumes` with pipes for its input and output.
-fn begin(scene: &Scene, arguments: &[&str]) -> Child {
-    let mut command = scene.hosts.program(0, env!("CARGO_BIN_EXE_holdfast"));
+fn begin(cluster: &VolumeCluster, arguments: &[&str]) -> Child {
+    let mut command = cluster.hosts.program(0, env!("CARGO_BIN_EXE_holdfast"));
     command.arg("volumes").args(arguments).args(["--app", APP]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
 }
 
 /// Runs `tar` in the test's directory, and returns its output.
-fn tar(scene: &Scene, arguments: &[&str]) -> Vec<u8> {
-    let ran = Command::new("tar").args(arguments).current_dir(scene.hosts.dir()).output().expect("tar");
+fn tar(cluster: &VolumeCluster, arguments: &[&str]) -> Vec<u8> {
+    let ran = Command::new("tar").args(arguments).current_dir(cluster.hosts.dir()).output().expect("tar");
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     ran.stdout
 }
 
 #[test]
-fn files_are_copied_out_beside_a_writer_and_in_without_one() -> Outcome {
-    let scene = Scene::new(1)?;
-    let (numbers, dir) = (scene.deploy(Database::Sqlite)?, scene.hosts.dir());
+fn copy_out_allows_writer_and_copy_in_requires_none() -> Outcome {
+    let cluster = VolumeCluster::new(1)?;
+    let (numbers, dir) = (cluster.deploy(Database::Sqlite)?, cluster.hosts.dir());
     let noise: Vec<u8> = (0..5_000_000_u32).map(|at| (at % 251) as u8).collect();
     fs::create_dir_all(dir.join("in/deep")).expect("a directory");
     fs::write(dir.join("in/deep/noise"), &noise).expect("a file");
     symlink("/etc", dir.join("in/door")).expect("a link");
 
-    scene.volumes(APP, &["copy-out", "data", "live"])?.executed()?;
+    cluster.volumes(APP, &["copy-out", "data", "live"])?.executed()?;
     let mut files = fs::read_dir(dir.join("live")).expect("a copy").flatten();
     assert!(files.any(|file| fs::read(file.path()).is_ok_and(|bytes| bytes.starts_with(b"SQLite format 3"))));
-    assert_refused(&scene.volumes(APP, &["copy-in", "in", "data:files"])?, &["scale its process to 0"]);
-    assert_refused(&scene.volumes(APP, &["copy-out", "data:none", "out"])?, &["none: No such file"]);
+    assert_refused(&cluster.volumes(APP, &["copy-in", "in", "data:files"])?, &["scale its process to 0"]);
+    assert_refused(&cluster.volumes(APP, &["copy-out", "data:none", "out"])?, &["none: No such file"]);
 
-    scale(&scene, "0")?;
-    let copy_in = || scene.volumes(APP, &["copy-in", "in", "data:files"]).ok()?.executed().ok();
-    scene.hosts.wait("the volume to be free for a copy", copy_in)?;
-    scene.volumes(APP, &["copy-out", "data:/files", "out"])?.executed()?;
+    scale(&cluster, "0")?;
+    let copy_in = || cluster.volumes(APP, &["copy-in", "in", "data:files"]).ok()?.executed().ok();
+    cluster.hosts.wait("the volume to be free for a copy", copy_in)?;
+    cluster.volumes(APP, &["copy-out", "data:/files", "out"])?.executed()?;
     assert!(fs::read(dir.join("out/deep/noise")).expect("the file") == noise);
     assert!(fs::symlink_metadata(dir.join("out/door")).expect("the link").is_symlink());
     for arguments in
         [["copy-out", "data:files/door/hostname", "out"], ["copy-in", "in", "data:files/door/new"]]
     {
-        assert_refused(&scene.volumes(APP, &arguments)?, &["links are not followed"]);
+        assert_refused(&cluster.volumes(APP, &arguments)?, &["links are not followed"]);
     }
 
-    archives_pass_whole_or_fail(&scene)?;
-    no_instance_starts_during_a_copy(&scene)?;
+    archives_pass_whole_or_fail(&cluster)?;
+    no_instance_starts_during_a_copy(&cluster)?;
     numbers.wait_written(3)?;
     numbers.check()?;
-    assert_says(&scene.run(&["audit", "--json"])?, &["copy-in?path=files", "copy-out?path=%2Ffiles"]);
+    assert_says(&cluster.run(&["audit", "--json"])?, &["copy-in?path=files", "copy-out?path=%2Ffiles"]);
     Ok(())
 }
 
-fn archives_pass_whole_or_fail(scene: &Scene) -> Outcome {
-    let archive = tar(scene, &["--create", "--owner=:1234", "--directory=in", "deep"]);
+fn archives_pass_whole_or_fail(cluster: &VolumeCluster) -> Outcome {
+    let archive = tar(cluster, &["--create", "--owner=:1234", "--directory=in", "deep"]);
     for (length, is_whole) in [(1024, false), (archive.len(), true)] {
-        let mut copy = begin(scene, &["copy-in", "-", "data:piped", "--keep-owners"]);
+        let mut copy = begin(cluster, &["copy-in", "-", "data:piped", "--keep-owners"]);
         copy.stdin.take().expect("a pipe").write_all(&archive[..length]).expect("it reads");
         let ran = copy.wait_with_output().expect("it ends");
-        let said = String::from_utf8_lossy(&ran.stderr);
-        assert_eq!((ran.status.success(), said.contains("ends too early")), (is_whole, !is_whole), "{said}");
+        let stderr = String::from_utf8_lossy(&ran.stderr);
+        assert_eq!(
+            (ran.status.success(), stderr.contains("ends too early")),
+            (is_whole, !is_whole),
+            "{stderr}"
+        );
     }
-    let ran = begin(scene, &["copy-out", "data:piped/deep/noise", "-"]).wait_with_output().expect("it ends");
+    let ran =
+        begin(cluster, &["copy-out", "data:piped/deep/noise", "-"]).wait_with_output().expect("it ends");
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-    let dir = scene.hosts.dir();
+    let dir = cluster.hosts.dir();
     fs::write(dir.join("out.tar"), ran.stdout).expect("a file");
-    tar(scene, &["--extract", "--numeric-owner", "--file=out.tar"]);
+    tar(cluster, &["--extract", "--numeric-owner", "--file=out.tar"]);
     assert_eq!(fs::metadata(dir.join("noise")).expect("the file").uid(), 1234);
     assert!(fs::read(dir.join("noise")).ok() == fs::read(dir.join("in/deep/noise")).ok());
     Ok(())
 }
 
-fn no_instance_starts_during_a_copy(scene: &Scene) -> Outcome {
+fn no_instance_starts_during_a_copy(cluster: &VolumeCluster) -> Outcome {
     // More than all buffers on the way hold, so the agent has begun when it is written. Zeros take no room in the volume.
-    fs::File::create(scene.hosts.dir().join("zeros"))
+    fs::File::create(cluster.hosts.dir().join("zeros"))
         .and_then(|file| file.set_len(96 << 20))
         .expect("a file");
-    let archive = tar(scene, &["--create", "zeros"]);
-    let mut copy = begin(scene, &["copy-in", "-", "data"]);
+    let archive = tar(cluster, &["--create", "zeros"]);
+    let mut copy = begin(cluster, &["copy-in", "-", "data"]);
     copy.stdin.as_mut().expect("a pipe").write_all(&archive[..90 << 20]).expect("it reads");
-    let waits = || scene.hosts.instances(APP).ok()?.into_iter().find(|row| row["reason"] == "volume_in_use");
+    let waits =
+        || cluster.hosts.instances(APP).ok()?.into_iter().find(|row| row["reason"] == "volume_in_use");
     let waited =
-        scale(scene, "1").and_then(|()| scene.hosts.wait("the instance to wait for the volume", waits));
-    let running = scene.running(APP);
+        scale(cluster, "1").and_then(|()| cluster.hosts.wait("the instance to wait for the volume", waits));
+    let running = cluster.running(APP);
 
     // A client that dies releases the volume, and leaves no half file.
     copy.kill().expect("it runs");
     copy.wait().expect("it ends");
     waited?;
     assert!(running.is_empty());
-    scene.hosts.wait("the instance to start", || scene.running(APP).pop())?;
-    let copied = || scene.volumes(APP, &["copy-out", "data", "last"]).ok()?.executed().ok();
-    scene.hosts.wait("a copy", copied)?;
-    let last = scene.hosts.dir().join("last");
+    cluster.hosts.wait("the instance to start", || cluster.running(APP).pop())?;
+    let copied = || cluster.volumes(APP, &["copy-out", "data", "last"]).ok()?.executed().ok();
+    cluster.hosts.wait("a copy", copied)?;
+    let last = cluster.hosts.dir().join("last");
     assert!(last.join("piped").exists() && !last.join("zeros").exists());
     Ok(())
 }

@@ -2,13 +2,13 @@
 //!
 //! Needs root and the packages of `make setup`.
 
-mod scene;
+mod volume_cluster;
 
 mod copy;
+mod crash_consistency;
 mod damage;
-mod full;
+mod full_disk;
 mod host_loss;
-mod kills;
+mod invalid_input;
 mod recipes;
-mod refusals;
 mod restic;

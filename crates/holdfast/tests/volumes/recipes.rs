@@ -1,7 +1,7 @@
 //! The volumes of `docs/apps.md`, as they stand there: each `verify` command passes for a backup of a running database, and
 //! fails when data is missing from it.
 
-use crate::volumes::scene::{Scene, assert_refused};
+use crate::volumes::volume_cluster::{VolumeCluster, assert_refused};
 use holdfast_testkit::{Outcome, Programs, postgres_version};
 use std::{fs, path::Path};
 
@@ -127,8 +127,8 @@ health = {{ type = "exec", command = ["cat", "/tmp/ready"], grace = "120s" }}
     )
 }
 
-fn proves_good_data_only(scene: &Scene, recipe: &Recipe) -> Outcome {
-    let (app, layout) = (recipe.title.to_lowercase(), scene.layout());
+fn proves_good_data_only(cluster: &VolumeCluster, recipe: &Recipe) -> Outcome {
+    let (app, layout) = (recipe.title.to_lowercase(), cluster.layout());
     let files = [
         (
             "/etc/passwd",
@@ -144,24 +144,24 @@ fn proves_good_data_only(scene: &Scene, recipe: &Recipe) -> Outcome {
     let [programs, data, config] =
         lists.each_ref().map(|list| list.iter().map(String::as_str).collect::<Vec<_>>());
     Programs { programs: &programs, data: &data, files: &files, config: &config }.build(&layout, &app)?;
-    let deploy = |script| scene.hosts.apply(&manifest(recipe, &app, &layout, script), &[])?.executed();
-    deploy(recipe.start).inspect_err(|_| eprintln!("{}", scene.report(&app)))?;
-    let good = scene.proven_backup(&app)?;
+    let deploy = |script| cluster.hosts.apply(&manifest(recipe, &app, &layout, script), &[])?.executed();
+    deploy(recipe.start).inspect_err(|_| eprintln!("{}", cluster.report(&app)))?;
+    let good = cluster.proven_backup(&app)?;
     assert_eq!(good["proof"]["with_command"], true, "{good}");
     deploy(recipe.damage)?;
-    scene.backup(&app)?;
-    assert_refused(&scene.volumes(&app, &["verify", "data"])?, &["is bad", recipe.complaint]);
+    cluster.backup(&app)?;
+    assert_refused(&cluster.volumes(&app, &["verify", "data"])?, &["is bad", recipe.complaint]);
     Ok(())
 }
 
 #[test]
 fn recipes_of_sqlite_redis_and_postgres() -> Outcome {
-    let scene = Scene::new(1)?;
-    [SQLITE, REDIS, POSTGRES].iter().try_for_each(|recipe| proves_good_data_only(&scene, recipe))
+    let cluster = VolumeCluster::new(1)?;
+    [SQLITE, REDIS, POSTGRES].iter().try_for_each(|recipe| proves_good_data_only(&cluster, recipe))
 }
 
 #[test]
 #[ignore = "a long run"]
 fn recipe_of_mariadb() -> Outcome {
-    proves_good_data_only(&Scene::new(1)?, &MARIADB)
+    proves_good_data_only(&VolumeCluster::new(1)?, &MARIADB)
 }

@@ -1,22 +1,22 @@
 //! Backups can be read without Holdfast.
 
-use crate::volumes::scene::{Scene, text};
+use crate::volumes::volume_cluster::{VolumeCluster, text};
 use holdfast_testkit::{Database, Outcome, image::run};
 use std::process::Command;
 
 #[test]
 fn debians_restic_lists_checks_and_restores_a_backup() -> Outcome {
-    let scene = Scene::new(1)?;
-    let numbers = scene.deploy(Database::Sqlite)?;
-    let first = scene.backup("sqlite")?;
+    let cluster = VolumeCluster::new(1)?;
+    let numbers = cluster.deploy(Database::Sqlite)?;
+    let first = cluster.backup("sqlite")?;
     numbers.wait_written(20)?;
     let newest = numbers.ask("select max(n), count(*) from numbers")?.concat();
-    let second = scene.backup("sqlite")?;
+    let second = cluster.backup("sqlite")?;
     let shell = |script: &str| {
         let mut command = Command::new("bash");
-        command.args(["-eo", "pipefail", "-c", script]).current_dir(scene.hosts.dir());
+        command.args(["-eo", "pipefail", "-c", script]).current_dir(cluster.hosts.dir());
         command.env("RESTIC_REPOSITORY", text(&second, "repository"));
-        run(command.env("RESTIC_PASSWORD_FILE", scene.password()))
+        run(command.env("RESTIC_PASSWORD_FILE", cluster.password()))
     };
 
     let listed: Vec<serde_json::Value> =

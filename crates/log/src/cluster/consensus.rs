@@ -32,9 +32,9 @@ use tokio::{
 };
 
 /// How often a member of a cluster tests its disk.
-const DISK_TRIED: DurationMs = DurationMs::from_secs(10);
+const DISK_PROBE_INTERVAL: DurationMs = DurationMs::from_secs(10);
 /// How long a stopping leader tries to transfer leadership.
-const HANDOVER_ON_STOP: DurationMs = DurationMs::from_secs(1);
+const LEADER_TRANSFER_STOP_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 /// How often a member checks whether it should give up leadership.
 const FITNESS_LOOK: Duration = Duration::from_millis(50);
 /// How long an unfit leader waits after no voter took over.
@@ -121,7 +121,7 @@ impl Start {
             log: Arc::clone(&self.log),
             gate: Arc::clone(&self.gate),
             by_itself: leaves,
-            disk_timeout: self.options.election.1.max(limits::DISK_ANSWERS.into()),
+            disk_timeout: self.options.election.1.max(limits::DISK_STALL_THRESHOLD.into()),
             is_careless: self.options.wal.mistake == Some(Mistake::HangingLeads),
         };
         let fitness = fitness.keep(Arc::clone(&self.own));
@@ -135,7 +135,7 @@ impl Start {
             () = self.follow_authority(raft.clone()) => true,
         };
         if leaves && !by_itself && log.fenced().is_none() {
-            let wait = Duration::from(HANDOVER_ON_STOP);
+            let wait = Duration::from(LEADER_TRANSFER_STOP_TIMEOUT);
             let _not_in_time = tokio::time::timeout(wait, leave(&raft, &gate)).await;
         }
         let ended = raft.shutdown().await;
@@ -154,7 +154,7 @@ impl Start {
         let (mut epochs, mut fence) = (self.epochs.clone(), self.fence.clone());
         // The term for which this run has proposed an epoch. An epoch entry of an earlier run does
         // not count.
-        let mut asked = None;
+        let mut probed_leader = None;
         // The term whose epoch entry is proposed but not committed yet.
         let mut proposed = None;
         let (mut stood, pause) = (None::<Instant>, self.pause());
@@ -178,10 +178,10 @@ impl Start {
                 None => self.hold(None),
                 // Another node may lead already: accept nothing new until a majority
                 // answers again.
-                Some(leader) if asked == Some(leader) && cut_off => self.hold(None),
+                Some(leader) if probed_leader == Some(leader) && cut_off => self.hold(None),
                 Some(leader)
                     if self.options.wal.mistake == Some(Mistake::EpochNotAwaited)
-                        || asked == Some(leader)
+                        || probed_leader == Some(leader)
                             && opened.is_some_and(|opened| opened.id.leader_id == leader) =>
                 {
                     let epoch = self.log.head().epoch;
@@ -191,10 +191,10 @@ impl Start {
                 Some(leader) if proposed == Some(leader) => self.hold(None),
                 Some(leader) => {
                     self.hold(None);
-                    asked = Some(leader);
+                    probed_leader = Some(leader);
                     match self.open_epoch(&raft, leader, opened).await {
                         Opening::Committed => {}
-                        Opening::Pending => proposed = asked,
+                        Opening::Pending => proposed = probed_leader,
                         Opening::Refused => {
                             if !self.looks_again(&raft).await {
                                 return self.hold(None);
@@ -415,7 +415,7 @@ impl FitnessMonitor {
         let (mut reported, mut tried) = (Unfit::default(), Instant::now());
         loop {
             tokio::time::sleep(FITNESS_LOOK).await;
-            if tried.elapsed() > DISK_TRIED.into() && !is_alone(&self.raft) {
+            if tried.elapsed() > DISK_PROBE_INTERVAL.into() && !is_alone(&self.raft) {
                 tried = Instant::now();
                 self.log.probe();
             }

@@ -19,7 +19,7 @@ use std::{
 };
 
 const DIR: &str = "/log";
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn open(disk: &SimDisk) -> ClusterLog {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -44,7 +44,7 @@ fn alone() -> (SimDisk, ClusterLog) {
 
 #[allow(clippy::disallowed_methods, reason = "real threads: waited for in real time, bounded")]
 fn soon(what: &str, mut is: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is() {
         assert!(Instant::now() < deadline, "waited too long for {what}");
         std::thread::sleep(Duration::from_millis(5));
@@ -53,11 +53,11 @@ fn soon(what: &str, mut is: impl FnMut() -> bool) {
 
 /// Ends within bounds, or the test fails.
 fn ends<T: Send + 'static>(what: &str, act: impl FnOnce() -> T + Send + 'static) -> T {
-    let (tell, told) = mpsc::sync_channel(1);
+    let (tell, receiver) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         let _gone = tell.send(act());
     });
-    match told.recv_timeout(PATIENCE) {
+    match receiver.recv_timeout(TIMEOUT) {
         Ok(result) => result,
         Err(RecvTimeoutError::Timeout) => panic!("{what} does not end"),
         Err(RecvTimeoutError::Disconnected) => panic!("{what} panics"),
@@ -65,7 +65,7 @@ fn ends<T: Send + 'static>(what: &str, act: impl FnOnce() -> T + Send + 'static)
 }
 
 #[test]
-fn a_log_that_consensus_held_for_a_while_is_closed_when_its_last_handle_goes() {
+fn log_held_by_consensus_closes_on_last_handle_drop() {
     let (disk, mut log) = alone();
     for _ in 0..5 {
         drop(Borrowed::of(Arc::clone(&log.0)));
@@ -76,7 +76,7 @@ fn a_log_that_consensus_held_for_a_while_is_closed_when_its_last_handle_goes() {
 
 /// As the consensus thread does when all other handles are gone.
 #[test]
-fn consensus_that_is_the_last_to_hold_a_log_does_not_wait_for_itself() {
+fn consensus_dropping_last_handle_does_not_deadlock() {
     let (disk, log) = alone();
     let borrowed = Borrowed::of(Arc::clone(&log.0));
     let thread = Arc::clone(&log.0);

@@ -27,9 +27,9 @@ use std::{
 use tokio::time::Instant;
 
 /// How long a leader may take to report its commit index. Its own disk must have stored the entries
-/// first: at most two syncs, and a disk that needs longer than [`limits::DISK_ANSWERS`] for one counts as
+/// first: at most two syncs, and a disk that needs longer than [`limits::DISK_STALL_THRESHOLD`] for one counts as
 /// hanging.
-const LEADER_SAYS: Duration = Duration::from_millis(2 * limits::DISK_ANSWERS.as_ms());
+const LEADER_SAYS: Duration = Duration::from_millis(2 * limits::DISK_STALL_THRESHOLD.as_ms());
 
 /// The reasons why a member should not lead, as a bit set. Releases that do not know a bit still see that
 /// it is set.
@@ -173,7 +173,7 @@ impl ClusterLog {
     /// Why this member should not lead: what the log detects itself, and what the server reported.
     pub fn unfit(&self) -> Unfit {
         let (reported, log) = (lock(&self.0.monitor).unfit, &self.0.log);
-        let hangs = log.busy().is_some_and(|busy| busy > limits::DISK_ANSWERS.into());
+        let hangs = log.busy().is_some_and(|busy| busy > limits::DISK_STALL_THRESHOLD.into());
         reported
             .set(Unfit::SPACE, log.is_short_of_space())
             .set(Unfit::DISK, hangs)
@@ -251,15 +251,15 @@ impl ClusterLog {
 
     /// Sends a health check to another member. A leader gets more time to answer.
     async fn check(&self, node: NodeId, member: &Member, leads: bool) {
-        let (asked, begun) = (Instant::now(), self.0.clock.steady());
+        let (requested_at, begun) = (Instant::now(), self.0.clock.steady());
         let more = if leads { LEADER_SAYS } else { Duration::ZERO };
         let timeout = self.0.rpc_timeout + more;
         let answer: Result<Health, TransportError> =
             self.call_within(timeout, (node, member), Message::HealthCheck, &()).await;
         let steady = self.0.clock.steady();
-        let took = asked.elapsed().max(steady.since(begun).into());
+        let took = requested_at.elapsed().max(steady.since(begun).into());
         let has_answered = answer.is_ok();
-        self.note_health(node, (asked, took, steady), answer);
+        self.note_health(node, (requested_at, took, steady), answer);
         if has_answered {
             self.ask_format(node, member).await;
         }
@@ -297,7 +297,7 @@ impl ClusterLog {
 /// pending check is not asked again, and does not delay the others.
 pub(super) async fn check_others(raft: Raft<TypeConfig, StateMachine>, own: Arc<OnceLock<Weak<Inner>>>) {
     let (mut metrics, mut leader) = (raft.server_metrics(), None);
-    let (mut asked, mut answers) = (BTreeSet::new(), FuturesUnordered::new());
+    let (mut in_flight, mut answers) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
         let changed = async {
             while metrics.borrow_watched().current_leader == leader {
@@ -308,7 +308,7 @@ pub(super) async fn check_others(raft: Raft<TypeConfig, StateMachine>, own: Arc<
         };
         let answered = async {
             while let Some(node) = answers.next().await {
-                asked.remove(&node);
+                in_flight.remove(&node);
             }
             std::future::pending::<()>().await;
         };
@@ -316,14 +316,14 @@ pub(super) async fn check_others(raft: Raft<TypeConfig, StateMachine>, own: Arc<
             biased;
             () = answered => {}
             () = changed => {}
-            () = tokio::time::sleep(limits::HEALTH_CHECK.into()) => {}
+            () = tokio::time::sleep(limits::MEMBER_HEALTH_CHECK_INTERVAL.into()) => {}
         }
         leader = metrics.borrow_watched().current_leader;
         let Some(inner) = own.get().and_then(Weak::upgrade) else { continue };
         let borrowed = Borrowed::of(inner);
         let members = borrowed.log().status().members;
         borrowed.log().know(&members);
-        for (node, member) in members.into_iter().filter(|(node, _)| asked.insert(*node)) {
+        for (node, member) in members.into_iter().filter(|(node, _)| in_flight.insert(*node)) {
             answers.push(ask(borrowed.clone(), node, member, leader == Some(node)));
         }
     }

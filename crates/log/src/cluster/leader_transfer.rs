@@ -18,7 +18,7 @@
 //! the target never wins.
 
 use super::{
-    EPOCH_REASON,
+    EPOCH_REASON_BYTES,
     health::Unfit,
     log::{ClusterLog, LOOK, lock},
     promotion::Position,
@@ -64,8 +64,8 @@ pub enum HandOverError {
     /// Another transfer is running.
     #[error("another leadership transfer is running")]
     Running,
-    /// The reason is longer than [`EPOCH_REASON`].
-    #[error("reason too long: {bytes} bytes (maximum {})", EPOCH_REASON)]
+    /// The reason is longer than [`EPOCH_REASON_BYTES`].
+    #[error("reason too long: {bytes} bytes (maximum {})", EPOCH_REASON_BYTES)]
     Reason {
         /// Its size.
         bytes: usize,
@@ -158,7 +158,7 @@ impl ClusterLog {
     ) -> Result<HandedOver, HandOverError> {
         let deadline = Instant::now() + timeout;
         let held = self.held(in_flight).ok_or(HandOverError::NotPrimary)?;
-        if why.len() > EPOCH_REASON {
+        if why.len() > EPOCH_REASON_BYTES {
             return Err(HandOverError::Reason { bytes: why.len() });
         }
         let status = self.status();
@@ -312,7 +312,7 @@ impl ClusterLog {
     /// node cannot write, followed by those whose release does not report it.
     fn successors(&self, why: Unfit) -> Vec<NodeId> {
         let (status, checked) = (self.status(), self.peer_health());
-        let recent = 2 * (Duration::from(limits::HEALTH_CHECK) + self.0.rpc_timeout);
+        let recent = 2 * (Duration::from(limits::MEMBER_HEALTH_CHECK_INTERVAL) + self.0.rpc_timeout);
         let blindly = why.has(Unfit::SPACE) || why.has(Unfit::DISK);
         let others = status.voters.iter().filter(|node| **node != status.own);
         let mut ranked: Vec<_> = others

@@ -1,7 +1,7 @@
 //! A member of a cluster: opens its log, starts consensus, and implements [`Log`].
 
 use super::{
-    EPOCH_REASON,
+    EPOCH_REASON_BYTES,
     consensus::Start,
     health::Monitor,
     members::alone,
@@ -38,9 +38,9 @@ use tokio::{
 };
 
 /// The default bytes per second that a leader sends to each member that catches up.
-const CATCH_UP: ByteSize = ByteSize::from_mib(32);
+const CATCH_UP_BYTES_PER_SECOND: ByteSize = ByteSize::from_mib(32);
 /// How long the target of a handover remembers its reason.
-const HANDOVER_REMEMBERED: DurationMs = DurationMs::from_secs(5);
+const LEADER_TRANSFER_REASON_TTL: DurationMs = DurationMs::from_secs(5);
 /// The reason stored in an epoch that no operator asked for.
 pub(super) const BY_ITSELF: &[u8] = b"elected";
 
@@ -91,7 +91,7 @@ impl Default for Options {
             wal: crate::wal::Options::default(),
             random: Arc::new(holdfast_rt::OsRandom),
             clock: Arc::new(holdfast_rt::SystemClock),
-            catch_up: CATCH_UP,
+            catch_up: CATCH_UP_BYTES_PER_SECOND,
         }
     }
 }
@@ -395,11 +395,11 @@ impl ClusterLog {
         if self.fenced().is_some() {
             return Err("this node is fenced".into());
         }
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let policy = openraft::raft::ReadPolicy::ReadIndex;
         self.0.raft.ensure_linearizable(policy).await.map_err(|error| error.to_string())?;
         let event = self.0.log.head().event;
-        self.hear(asked, event);
+        self.hear(requested_at, event);
         Ok(event)
     }
 
@@ -441,9 +441,9 @@ impl ClusterLog {
     }
 
     /// Sets the reason for the next epoch that this node opens before `until`, truncated to
-    /// [`EPOCH_REASON`].
+    /// [`EPOCH_REASON_BYTES`].
     pub(super) fn set_reason(&self, why: &[u8], until: Instant) {
-        let why = &why[..why.len().min(EPOCH_REASON)];
+        let why = &why[..why.len().min(EPOCH_REASON_BYTES)];
         *lock(&self.0.reason) = Some(EpochReason { why: why.to_vec(), until, sender: None });
     }
 
@@ -453,11 +453,11 @@ impl ClusterLog {
 
     /// Remembers that another node is about to transfer leadership to this one, and why.
     fn expect(&self, from: NodeId, why: Vec<u8>) -> Result<(), String> {
-        if why.len() > EPOCH_REASON {
-            return Err(format!("reason too long: {} bytes (maximum {})", why.len(), EPOCH_REASON));
+        if why.len() > EPOCH_REASON_BYTES {
+            return Err(format!("reason too long: {} bytes (maximum {})", why.len(), EPOCH_REASON_BYTES));
         }
         self.may_sequence()?;
-        let until = Instant::now() + Duration::from(HANDOVER_REMEMBERED);
+        let until = Instant::now() + Duration::from(LEADER_TRANSFER_REASON_TTL);
         *lock(&self.0.reason) = Some(EpochReason { why, until, sender: Some(from) });
         Ok(())
     }

@@ -49,4 +49,4 @@ pub use leader_transfer::{HandOverError, HandedOver};
 pub use type_config::{Member, TypeConfig};
 
 /// The maximum size of the reason in the entry that opens an epoch.
-pub(crate) const EPOCH_REASON: usize = 4 << 10;
+pub(crate) const EPOCH_REASON_BYTES: usize = 4 << 10;

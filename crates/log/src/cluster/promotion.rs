@@ -165,7 +165,7 @@ impl ClusterLog {
         let vote = openraft::Vote { leader_id: candidate, committed: false };
         let request = VoteRequest::<TypeConfig>::new(vote, own.last);
         let others = members.voter_ids().filter(|id| *id != self.node());
-        let asked = others.map(|id| {
+        let requests = others.map(|id| {
             let member = members.get_node(&id).cloned().unwrap_or_default();
             let request = request.clone();
             async move {
@@ -175,7 +175,7 @@ impl ClusterLog {
             }
         });
         let answers: BTreeMap<NodeId, PreVote> =
-            futures_util::future::join_all(asked).await.into_iter().collect();
+            futures_util::future::join_all(requests).await.into_iter().collect();
         let configs = members.get_joint_config().clone();
         let verdict = judge(self.node(), own, &answers, &configs);
         if verdict.is_ok() {
@@ -234,13 +234,13 @@ impl ClusterLog {
         let mut words = ReasonGuard(Some(self));
         // Repeated, because openraft does not stand while this node has recently heard the old
         // leader, and does not report whether it stood.
-        let mut asked = false;
+        let mut requested = false;
         let won = loop {
             if self.0.raft.trigger().elect(true).await.is_err() {
                 // Consensus has stopped, perhaps after the election.
-                return if asked { Promotion::Unknown } else { Promotion::NotWon };
+                return if requested { Promotion::Unknown } else { Promotion::NotWon };
             }
-            asked = true;
+            requested = true;
             let again = deadline.min(tokio::time::Instant::now() + self.0.rpc_timeout);
             let won = authority.wait_for(|held| held.is_some_and(|held| held.epoch > before));
             let won = tokio::time::timeout_at(again, won).await.map(|won| won.map(|held| *held));
@@ -364,28 +364,28 @@ mod tests {
         PreVote::Silent(TransportError::Unreachable("gone".into()))
     }
 
-    fn verdict(said: [(u128, PreVote); 2]) -> Result<(), Denied> {
+    fn verdict(pre_votes: [(u128, PreVote); 2]) -> Result<(), Denied> {
         let voters = BTreeSet::from([id(1), id(2), id(3)]);
-        let said = said.into_iter().map(|(number, said)| (id(number), said)).collect();
-        judge(id(2), at(7), &said, &[voters])
+        let pre_votes = pre_votes.into_iter().map(|(number, pre_votes)| (id(number), pre_votes)).collect();
+        judge(id(2), at(7), &pre_votes, &[voters])
     }
 
     #[test]
-    fn only_promises_of_a_majority_are_evidence() {
+    fn promotion_requires_pre_vote_majority() {
         assert_eq!(verdict([(1, silent()), (3, PreVote::Would(at(7)))]), Ok(()));
         let missing = Denied::MajorityMissing { promised: 1, voters: 3, needed: 2 };
         assert_eq!(verdict([(1, silent()), (3, silent())]), Err(missing));
     }
 
     #[test]
-    fn one_sign_of_life_denies() {
+    fn any_report_of_live_primary_denies_promotion() {
         let alive = |by| Err(Denied::PrimaryAlive { by: id(by) });
         assert_eq!(verdict([(1, PreVote::Leads(at(7))), (3, PreVote::Would(at(7)))]), alive(1));
         assert_eq!(verdict([(1, silent()), (3, PreVote::HearsLeader(at(7)))]), alive(3));
     }
 
     #[test]
-    fn a_node_that_lacks_entries_is_sent_to_the_one_that_has_them() {
+    fn lagging_node_is_referred_to_up_to_date_node() {
         let behind = Denied::Behind { by: id(3), its: Index::new(9), own: Index::new(7) };
         assert_eq!(verdict([(1, silent()), (3, PreVote::IsAhead(at(9)))]), Err(behind));
         assert_eq!(
@@ -395,13 +395,14 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_voters_needs_a_majority_of_both() {
-        let said = BTreeMap::from([(id(1), silent()), (id(3), PreVote::Would(at(7))), (id(4), silent())]);
+    fn joint_config_requires_both_majorities() {
+        let pre_votes =
+            BTreeMap::from([(id(1), silent()), (id(3), PreVote::Would(at(7))), (id(4), silent())]);
         let old = BTreeSet::from([id(1), id(2), id(3)]);
         let new = BTreeSet::from([id(1), id(2), id(4)]);
-        assert_eq!(judge(id(2), at(7), &said, std::slice::from_ref(&old)), Ok(()));
+        assert_eq!(judge(id(2), at(7), &pre_votes, std::slice::from_ref(&old)), Ok(()));
         let missing = Denied::MajorityMissing { promised: 1, voters: 3, needed: 2 };
-        assert_eq!(judge(id(2), at(7), &said, &[old, new]), Err(missing));
-        assert_eq!(judge(id(5), at(7), &said, &[BTreeSet::from([id(1)])]), Err(Denied::NotAVoter));
+        assert_eq!(judge(id(2), at(7), &pre_votes, &[old, new]), Err(missing));
+        assert_eq!(judge(id(5), at(7), &pre_votes, &[BTreeSet::from([id(1)])]), Err(Denied::NotAVoter));
     }
 }

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_shares_the_next_entry_and_a_large_one_is_divided() {
+    fn queued_appends_are_batched_up_to_size_limit() {
         let mut gate = gate(10);
         let _one = take(&mut gate, 10, &[100]).expect("is taken");
         let first = gate.next().expect("is handed over at once");
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn while_an_entry_is_under_way_as_many_as_were_just_answered_are_waited_for() {
+    fn batch_waits_for_previous_size_while_entry_in_flight() {
         let mut gate = gate(0);
         gate.answered = 3;
         let _one = take(&mut gate, 0, &[1]).expect("is taken");
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_handed_over_is_certainly_not_written_when_the_authority_ends() {
+    fn unproposed_appends_fail_definitely_on_leadership_loss() {
         let mut gate = gate(0);
         let sent = take(&mut gate, 0, &[1]).expect("is taken");
         let _sent = gate.next().expect("is handed over");
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_doubt_is_answered_once_and_still_counts_as_under_way() {
+    fn in_doubt_append_is_answered_once_and_stays_in_flight() {
         let mut gate = gate(0);
         let first = take(&mut gate, 0, &[1]).expect("is taken");
         let parts = Arc::new(Mutex::new(gate.next().expect("is handed over").parts));
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_at_a_consensus_that_has_died_is_answered() {
+    fn append_returns_after_consensus_dies() {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let dir = Path::new("/log");
         Wal::create(&disk, dir, "test", NodeId::from_u128(1)).expect("creates");

@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_catch_up_that_is_cut_short_does_not_begin_anew() {
+    fn interrupted_catch_up_resumes() {
         let disk = SimDisk::new(1);
         let node = NodeId::from_u128(1);
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -459,10 +459,10 @@ mod tests {
         let log = open(&disk);
         let blank = RawEntry { kind: Kind::Blank, term: Term::new(1), leader: node, payload: Bytes::new() };
         let count = NOTE_EVERY + 10;
-        let (tell, told) = std::sync::mpsc::sync_channel(1);
+        let (tell, receiver) = std::sync::mpsc::sync_channel(1);
         let done = Box::new(move |result| tell.send(result).expect("waited for"));
         log.append(vec![blank; count as usize], done).expect("in their form");
-        assert_eq!(told.recv(), Ok(Ok(())));
+        assert_eq!(receiver.recv(), Ok(Ok(())));
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async {
             let mut machine = StateMachine::new(Arc::clone(&log), Arc::new(|_, _| {})).expect("reads");

@@ -8,7 +8,7 @@
 //! All times are those of the requests, not of the answers: this process may have been stopped in between. A suspend of the
 //! machine stops the monotonic clock. It is detected with a clock that continues, and discards what was known. If a
 //! hypervisor pauses the machine, both clocks may stop; then the age is too small until the next health check
-//! ([`holdfast_types::limits::HEALTH_CHECK`]).
+//! ([`holdfast_types::limits::MEMBER_HEALTH_CHECK_INTERVAL`]).
 
 use super::log::{ClusterLog, lock};
 use crate::Head;
@@ -43,14 +43,14 @@ pub(super) struct LeaderContacts {
 impl LeaderContacts {
     /// Notes that a leader, confirmed by a majority, had committed at most up to `event` when it was
     /// asked.
-    fn tell(&mut self, asked: Instant, event: EventId) {
-        if self.woke.is_some_and(|woke| asked <= woke) {
+    fn tell(&mut self, requested_at: Instant, event: EventId) {
+        if self.woke.is_some_and(|woke| requested_at <= woke) {
             return;
         }
-        self.last = self.last.max(Some(asked));
+        self.last = self.last.max(Some(requested_at));
         match self.awaited.back_mut() {
-            Some((last, at)) if *last >= event => *at = asked.max(*at),
-            _ => self.awaited.push_back((event, asked)),
+            Some((last, at)) if *last >= event => *at = requested_at.max(*at),
+            _ => self.awaited.push_back((event, requested_at)),
         }
         // Under continuous writes a follower never has all of the latest answer, so the oldest one
         // is kept.
@@ -123,8 +123,8 @@ impl ClusterLog {
     }
 
     /// See [`LeaderContacts::tell`].
-    pub(super) fn hear(&self, asked: Instant, event: EventId) {
-        self.heard(|heard| heard.tell(asked, event));
+    pub(super) fn hear(&self, requested_at: Instant, event: EventId) {
+        self.heard(|heard| heard.tell(requested_at, event));
     }
 
     /// See [`LeaderContacts::append`].
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_as_old_as_the_question_that_it_answers() {
+    fn read_age_is_measured_from_request_time() {
         let (mut heard, begun) = (LeaderContacts::default(), Instant::now());
         assert_eq!(heard.current(event(100)), None, "nobody was asked");
         heard.tell(begun, event(7));
@@ -170,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_always_behind_waits_for_what_it_was_told_first() {
+    fn lagging_member_keeps_oldest_awaited_commit() {
         let (mut heard, begun) = (LeaderContacts::default(), Instant::now());
-        for told in 0..1000 {
-            heard.tell(begun + ms(told), event(10 + told));
+        for step in 0..1000 {
+            heard.tell(begun + ms(step), event(10 + step));
         }
         assert_eq!(heard.awaited.len(), AWAITED);
         assert_eq!(heard.current(event(10)), Some(begun));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspend_voids_what_was_known() {
+    fn suspend_invalidates_read_age() {
         let (mut heard, begun, steady) =
             (LeaderContacts::default(), Instant::now(), Timestamp::from_ms(1_000_000));
         heard.compare(steady, begun);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_knows_no_health_checks_is_dated_by_its_appends() {
+    fn read_age_uses_appends_without_health_checks() {
         let (mut heard, begun) = (LeaderContacts::default(), Instant::now());
         let log = crate::MemoryLog::new();
         let head =

@@ -33,15 +33,15 @@ use std::{
 use tokio::time::Instant;
 
 /// Approximate bytes of entries that a peer sends at once for a repair; at least one entry.
-const REPAIR_PIECE: usize = 4 << 20;
+const REPAIR_CHUNK_BYTES: usize = 4 << 20;
 /// The timeout for a leader to confirm its leadership and sync its log.
-const REPAIR_LEAD: DurationMs = DurationMs::from_secs(5);
+const REPAIR_LEADER_SYNC_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// How long a repair looks for a leader; after that, readable entries beyond the damage are proof enough.
 const REPAIR_LEADER_WAIT: DurationMs = DurationMs::from_secs(3);
 /// A member with a damaged log gives up if no peer responds for this long.
-const REPAIR_ALONE: DurationMs = DurationMs::from_secs(30);
+const REPAIR_NO_PEER_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// Damaged regions of a log that are repaired in one start.
-const REPAIR_PLACES: usize = 64;
+const REPAIR_REGIONS_MAX: usize = 64;
 
 /// A request from a member with a damaged log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ pub enum Answer {
 
 /// Connections to the other members.
 pub trait Others: Send + Sync {
-    /// Sends a request to a member, which has `REPAIR_ANSWER` to respond.
+    /// Sends a request to a member, which has `REPAIR_RESPONSE_TIMEOUT` to respond.
     fn ask(
         &self,
         to: NodeId,
@@ -95,7 +95,7 @@ pub enum NotRepaired {
         what: String,
     },
     /// No member answered.
-    #[error("{what}; and no other member answered within {}: {why}", REPAIR_ALONE)]
+    #[error("{what}; and no other member answered within {}: {why}", REPAIR_NO_PEER_TIMEOUT)]
     NoAnswer {
         /// The damage.
         what: String,
@@ -115,7 +115,7 @@ pub enum NotRepaired {
     #[error(transparent)]
     Unread(RepairError),
     /// More parts are damaged than are repaired in one start.
-    #[error("more than {} places of the log are damaged; look at the disk", REPAIR_PLACES)]
+    #[error("more than {} places of the log are damaged; look at the disk", REPAIR_REGIONS_MAX)]
     Endless {
         /// The log directory.
         dir: PathBuf,
@@ -147,7 +147,7 @@ pub(super) struct RepairTimeouts {
 
 impl Default for RepairTimeouts {
     fn default() -> Self {
-        Self { leader: REPAIR_LEADER_WAIT.into(), alone: REPAIR_ALONE.into() }
+        Self { leader: REPAIR_LEADER_WAIT.into(), alone: REPAIR_NO_PEER_TIMEOUT.into() }
     }
 }
 
@@ -159,7 +159,7 @@ pub(super) async fn repair_within(
     waits: &RepairTimeouts,
 ) -> Result<Vec<Repaired>, NotRepaired> {
     let mut repaired = Vec::new();
-    for _ in 0..REPAIR_PLACES {
+    for _ in 0..REPAIR_REGIONS_MAX {
         let Some(work) = Repair::begin(disk, dir, options).map_err(NotRepaired::Unread)? else {
             return Ok(repaired);
         };
@@ -304,12 +304,12 @@ impl RepairRun<'_> {
 
     /// Finds the current leader and the end of its log.
     async fn leader(&self, heard: &mut Replies) -> Option<(NodeId, Head)> {
-        let asked = self.known.iter().map(|(node, member)| {
+        let requests = self.known.iter().map(|(node, member)| {
             let answer = self.others.ask(*node, member, &Question::Lead);
             async move { (*node, answer.await) }
         });
         let mut found = None;
-        for (node, answer) in join_all(asked).await {
+        for (node, answer) in join_all(requests).await {
             match answer {
                 Ok(Answer::Leads(end)) => {
                     heard.note(node, Ok("it leads"));
@@ -384,7 +384,8 @@ impl ClusterLog {
     pub async fn answer(&self, question: Question) -> Result<Answer, String> {
         match question {
             Question::Lead => {
-                let lead = tokio::time::timeout(REPAIR_LEAD.into(), self.end_of_leader()).await;
+                let lead =
+                    tokio::time::timeout(REPAIR_LEADER_SYNC_TIMEOUT.into(), self.end_of_leader()).await;
                 let end = lead.map_err(|_| "it did not confirm its leadership in time".to_owned())??;
                 Ok(Answer::Leads(end.to_bytes().to_vec()))
             }
@@ -394,7 +395,7 @@ impl ClusterLog {
                 let (log, after) = (self.clone(), Head::from_bytes(&after));
                 let read = holdfast_rt::blocking(move || {
                     let log = &log.0.log;
-                    let read = log.export(&after, until, REPAIR_PIECE);
+                    let read = log.export(&after, until, REPAIR_CHUNK_BYTES);
                     // This member keeps running. Its next start repairs the record.
                     read.inspect_err(|error| log.note_damage(error))
                 });

@@ -59,10 +59,10 @@ fn create(seed: u64, node: NodeId) -> SimDisk {
 }
 
 fn append(log: &MemberLog, entries: Vec<RawEntry>) {
-    let (tell, told) = mpsc::sync_channel(1);
+    let (tell, receiver) = mpsc::sync_channel(1);
     let done = Box::new(move |result| tell.send(result).expect("waited for"));
     log.append(entries, done).expect("in their form");
-    assert_eq!(told.recv(), Ok(Ok(())));
+    assert_eq!(receiver.recv(), Ok(Ok(())));
 }
 
 fn members() -> Bytes {
@@ -230,9 +230,9 @@ impl Life {
         others.iter().for_each(|other| append(other, beyond.clone()));
         let term = Term::new(VOTES[(seed % 4) as usize]);
         let vote = Vote { term, voted_for: Some(id(3)) };
-        let (tell, told) = mpsc::sync_channel(1);
+        let (tell, receiver) = mpsc::sync_channel(1);
         log.save_vote(vote, Box::new(move |result| tell.send(result).expect("waited for")));
-        assert_eq!(told.recv(), Ok(Ok(())));
+        assert_eq!(receiver.recv(), Ok(Ok(())));
         let had = everything(&log);
         if random.percent(50) {
             log.note_committed().expect("noted");
@@ -317,7 +317,7 @@ fn is_damaged(disk: &SimDisk) -> bool {
 }
 
 #[test]
-fn fm_cfg6_a_byte_flipped_anywhere_is_repaired_to_what_was_promised() {
+fn fm_cfg6_repair_restores_acked_entries_after_byte_flip() {
     let (mut repaired, mut archived, mut proven) = (0, 0, 0);
     for seed in 0..ROUNDS {
         let life = Life::new(seed);
@@ -362,7 +362,7 @@ fn fm_cfg6_a_byte_flipped_anywhere_is_repaired_to_what_was_promised() {
 /// A member repaired to a shorter log under a later leader is still accepted by peers to which it had acknowledged
 /// more.
 #[test]
-fn fm_cfg6_a_member_with_less_after_its_repair_is_no_older_copy() {
+fn fm_cfg6_member_shortened_by_repair_is_not_stale() {
     let mut shorter = 0;
     for seed in (0..1000).step_by(VOTES.len()) {
         let life = Life::new(seed);
@@ -389,7 +389,7 @@ fn fm_cfg6_a_member_with_less_after_its_repair_is_no_older_copy() {
 
 /// Interrupted at any write, it leaves a log that does not open or one that is complete, and the repair resumes.
 #[test]
-fn fm_cfg6_a_repair_that_is_cut_short_anywhere_is_marked_or_whole() {
+fn fm_cfg6_interrupted_repair_is_marked_or_complete() {
     let mut cuts = 0;
     for seed in 0..24 {
         let life = Life::new(seed);
@@ -423,32 +423,32 @@ fn fm_cfg6_a_repair_that_is_cut_short_anywhere_is_marked_or_whole() {
 
 /// The others go away in the middle: what was fetched is kept, and fetched no second time.
 #[test]
-fn fm_cfg6_a_repair_goes_on_with_what_was_fetched() {
+fn fm_cfg6_repair_resumes_with_fetched_entries() {
     let life = Life::new(3);
     let last = files(&life.disk)
         .into_iter()
         .rfind(|path| path.to_string_lossy().ends_with(".seg"))
         .expect("a segment");
     life.disk.damage(&last, |bytes| bytes[140] ^= 1);
-    let mut asked = 0;
+    let mut request_count = 0;
     for allowed in 2.. {
         let two = Two { piece: 1, ..Two::new([&life.others[0], &life.others[1]], Some(2)) };
         *two.questions.lock().expect("no panics") = allowed;
         let done = repair(&life.disk, &two, &AT_ONCE);
-        asked += 1;
+        request_count += 1;
         match done {
             Ok(_) => break,
             Err(error) => assert!(matches!(error, NotRepaired::NoAnswer { .. }), "{error}"),
         }
         assert!(is_damaged(&life.disk), "not whole yet");
-        assert!(asked < 100, "it begins anew each time");
+        assert!(request_count < 100, "it begins anew each time");
     }
-    assert!(asked > 3, "it took several runs: {asked}");
+    assert!(request_count > 3, "it took several runs: {request_count}");
     life.is_whole(&life.disk, "after several runs");
 }
 
 #[test]
-fn what_cannot_be_repaired_says_why_and_changes_nothing() {
+fn failed_repair_reports_reason_and_changes_nothing() {
     let damaged = |seed| {
         let life = Life::new(seed);
         let path = files(&life.disk).pop().expect("a segment");
@@ -509,9 +509,9 @@ impl Others for Slow {
         member: &Member,
         question: &Question,
     ) -> BoxFuture<'static, Result<Answer, TransportError>> {
-        let mut asked = self.asked.lock().expect("no panics");
-        *asked += 1;
-        if self.silent.contains(&*asked) {
+        let mut request_count = self.asked.lock().expect("no panics");
+        *request_count += 1;
+        if self.silent.contains(&*request_count) {
             return std::future::ready(Err(TransportError::Lost("cut".into()))).boxed();
         }
         let answer = self.two.ask(to, member, question);
@@ -527,7 +527,7 @@ impl Others for Slow {
 
 /// It is waited for answers since the last one, not since the beginning.
 #[test]
-fn a_slow_repair_in_the_middle_outlives_a_question_without_an_answer() {
+fn slow_mid_log_repair_survives_unanswered_request() {
     let life = Life::new(3);
     let first = files(&life.disk).into_iter().find(|path| path.to_string_lossy().ends_with(".seg"));
     life.disk.damage(&first.expect("a segment"), |bytes| bytes[140] ^= 1);
@@ -542,7 +542,7 @@ fn a_slow_repair_in_the_middle_outlives_a_question_without_an_answer() {
 
 /// A log without peers only reports the damage.
 #[test]
-fn a_log_without_others_is_not_touched() {
+fn log_without_peers_is_not_repaired() {
     let disk = create(1, id(1));
     let log = open(&disk);
     let alone = super::members::alone(id(1), Member::default());

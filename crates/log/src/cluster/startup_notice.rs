@@ -45,12 +45,12 @@ impl StartNotice {
     ) {
         let own = network.log.node();
         let silent = members.filter(|(id, _)| **id != own && !self.done.contains(*id));
-        let asked = silent.map(|(id, member)| {
+        let requests = silent.map(|(id, member)| {
             let message = Message::Position.write(&network.log, &());
             let call = network.transport.call(*id, member, message, pause);
             async move { (*id, tokio::time::timeout(pause, call).await) }
         });
-        for (id, answer) in futures_util::future::join_all(asked).await {
+        for (id, answer) in futures_util::future::join_all(requests).await {
             let heard = match answer {
                 Ok(Ok(bytes)) => heard_from::<Position>(&network.log, id, &bytes).await,
                 Ok(Err(error)) => Err(error.into()),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_take_a_greeting_yet_is_greeted_again() {
+    async fn notice_is_retried_until_peer_accepts() {
         let reasons = ["3 requests are under way", "its log is being repaired", "it cannot be noted"];
         let (log, way) = (open(1), Way::new(&reasons));
         let greeted = rounds(&log, &way, 6).await;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_refuses_an_older_copy_is_asked_no_more() {
+    async fn notice_is_not_retried_after_stale_rejection() {
         let (log, way) = (open(1), Way::new(&[]));
         let later = Incarnation { count: 9, nonce: 9 };
         assert_eq!(way.other.incarnations().admit(id(1), later, DurableState::default()), Ok(()));

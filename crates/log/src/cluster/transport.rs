@@ -447,7 +447,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_have_as_long_as_a_far_link_needs() {
+    fn append_timeout_allows_for_slow_links() {
         let ms = Duration::from_millis;
         assert_eq!(arrival(ms(20), 100), ms(300), "a far member is no lost one");
         assert_eq!(arrival(ms(500), 100), ms(500));

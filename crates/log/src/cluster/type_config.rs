@@ -425,7 +425,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_of_an_unknown_kind_is_refused_and_never_becomes_another() {
+    fn rejects_unknown_entry_kind() {
         let leader_id = Leader { term: 1, node: NodeId::from_u128(1) };
         let placed = |code| {
             let payload = crate::wal::epoch_payload(leader_id.node, b"why");

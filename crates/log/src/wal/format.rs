@@ -490,7 +490,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_format_reads_as_it_was_written_and_a_newer_one_is_named() {
+    fn format_round_trips_and_newer_version_is_reported() {
         let recovering = Recovering { last: Index::new(7), members: vec![1, 255], why: Vec::new() };
         let format = Format {
             origin: Some("the one before".into()),
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_vote_is_not_taken_for_none() {
+    fn corrupt_vote_is_not_treated_as_missing() {
         let disk = holdfast_rt::SimDisk::new(1);
         let dir = Path::new("/log");
         disk.create_dir(dir).expect("creates");
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_of_an_older_program_is_read_and_gets_a_place_of_its_own() {
+    fn legacy_vote_is_read_and_migrated() {
         let disk = holdfast_rt::SimDisk::new(1);
         let dir = Path::new("/log");
         disk.create_dir(dir).expect("creates");

@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_from_an_older_copy_is_not_heard_after_any_restart() {
+    fn stale_member_stays_rejected_across_restarts() {
         let disk = disk();
         let node = NodeId::from_u128(2);
         let incarnations = begun(&disk, 7);
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_begins_with_less_than_it_had_is_refused_however_late_its_life_is() {
+    fn rejects_member_that_lost_state_at_any_incarnation() {
         let disk = disk();
         let node = NodeId::from_u128(2);
         let incarnations = begun(&disk, 7);
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_noted_at_a_stop() {
+    fn peer_progress_is_persisted_on_shutdown() {
         let disk = disk();
         let node = NodeId::from_u128(2);
         let incarnations = begun(&disk, 7);
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_needs_no_space() {
+    fn new_incarnation_needs_no_free_space() {
         let disk = disk();
         let node = |number| NodeId::from_u128(number);
         drop(begun(&disk, 7));
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn lives_that_an_older_program_noted_are_read() {
+    fn reads_legacy_incarnations() {
         let disk = disk();
         let node = NodeId::from_u128(2);
         let put = |life: Incarnation| [&life.count.to_le_bytes()[..], &life.nonce.to_le_bytes()].concat();

@@ -171,9 +171,9 @@ impl MemberLog {
         }
     }
 
-    /// Whether the current write has taken longer than [`limits::DISK_ANSWERS`].
+    /// Whether the current write has taken longer than [`limits::DISK_STALL_THRESHOLD`].
     pub fn hangs(&self) -> bool {
-        self.busy().is_some_and(|busy| busy > limits::DISK_ANSWERS.into())
+        self.busy().is_some_and(|busy| busy > limits::DISK_STALL_THRESHOLD.into())
     }
 
     /// Sets the callback that receives the duration of each write and sync. It can be set once.

@@ -18,7 +18,7 @@ use super::{
     stale_copy_marker,
     store::{Recent, Store, View},
 };
-use crate::{Head, Kind, cluster::EPOCH_REASON};
+use crate::{Head, Kind, cluster::EPOCH_REASON_BYTES};
 use bytes::Bytes;
 use holdfast_rt::{Disk, DiskError};
 use holdfast_types::{Epoch, Index, NodeId, Term};
@@ -122,8 +122,8 @@ pub enum RecoverError {
         /// The id.
         node: NodeId,
     },
-    /// The reason is longer than [`EPOCH_REASON`].
-    #[error("reason too long: {bytes} bytes (maximum {})", EPOCH_REASON)]
+    /// The reason is longer than [`EPOCH_REASON_BYTES`].
+    #[error("reason too long: {bytes} bytes (maximum {})", EPOCH_REASON_BYTES)]
     Reason {
         /// Its size.
         bytes: usize,
@@ -173,7 +173,7 @@ fn begin(
     if format.node == anew.node {
         return Err(RecoverError::Node { node: anew.node });
     }
-    if anew.why.len() > EPOCH_REASON {
+    if anew.why.len() > EPOCH_REASON_BYTES {
         return Err(RecoverError::Reason { bytes: anew.why.len() });
     }
     let recovering = Recovering { last, members: anew.members.to_vec(), why: anew.why.to_vec() };

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn it_needs_no_space_once_it_is_there() {
+    fn overwrite_needs_no_free_space() {
         let disk = disk(1);
         assert_eq!(kept().load(&disk).expect("reads"), Content::Missing);
         kept().store(&disk, b"first").expect("creates");
@@ -216,7 +216,7 @@ mod tests {
 
     /// Cut short anywhere, by the power or by a kill that the power follows.
     #[test]
-    fn a_crash_leaves_what_was_stored_or_what_was_to_be() {
+    fn crash_leaves_old_or_new_content() {
         let mut cuts = 0;
         for seed in 0..400 {
             let disk = disk(seed);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_rots_brings_nothing_older_back() {
+    fn corrupt_copy_does_not_resurrect_old_content() {
         for place in [30, PAGE + 30] {
             let disk = disk(1);
             for number in 1..4_u8 {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_sync_that_failed_another_file_takes_its_place() {
+    fn file_is_replaced_after_failed_sync() {
         for seed in 0..50 {
             let disk = disk(seed);
             let mut file = kept();

@@ -113,7 +113,7 @@ fn check(wal: &Wal, model: &mut Model) {
 }
 
 #[test]
-fn what_is_acknowledged_and_committed_survives_power_cuts_in_any_order() {
+fn acked_and_committed_entries_survive_power_cuts() {
     let (mut cuts, mut void) = (0, 0);
     for seed in 0..ROUNDS {
         let (disk, random) = (SimDisk::new(seed), SimRandom::new(seed));
@@ -153,7 +153,7 @@ fn what_is_acknowledged_and_committed_survives_power_cuts_in_any_order() {
 
 /// Found by the fuzz target `log_reader`.
 #[test]
-fn an_entry_of_events_without_any_is_refused_before_it_is_written() {
+fn rejects_empty_event_entry_before_write() {
     let (term, leader) = (Term::new(1), NodeId::from_u128(1));
     let checked = |kind, payload: Bytes| super::replica::check(&RawEntry { kind, term, leader, payload });
     for (kind, head) in [(Kind::Batch, 0), (Kind::Proposal, entry::PROPOSAL)] {

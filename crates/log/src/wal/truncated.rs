@@ -1,11 +1,11 @@
 //! Entries that were truncated because the cluster never committed them, saved for analysis.
 //!
 //! Each file is a normal segment under `aside/`, named after its first and last entry and a number. Nothing
-//! reads them automatically. At most [`ASIDE_FILES`] are saved; after that new ones are discarded,
+//! reads them automatically. At most [`TRUNCATED_ENTRY_FILES_MAX`] are saved; after that new ones are discarded,
 //! with an error in the log.
 
 use super::{
-    ASIDE_FILES,
+    TRUNCATED_ENTRY_FILES_MAX,
     format::{SEGMENT_HEADER, SegmentHeader, UNFINISHED},
     frame,
     store::Store,
@@ -65,26 +65,26 @@ pub(super) enum TruncatedError {
 /// Saves the entries after `last` durably, if any of them contains events. Entries of consensus itself are
 /// not saved.
 pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
-    let (tail, mut before, mut asked) = (store.view().tail().index, None, false);
+    let (tail, mut before, mut found_later) = (store.view().tail().index, None, false);
     store
         .walk(last.max(Index::new(1)), |head, frame| {
             if head.index == last {
                 before = Some(head);
             }
             let kind = frame.header.kind;
-            asked |= head.index > last && matches!(kind, Kind::Batch | Kind::Proposal);
-            !asked
+            found_later |= head.index > last && matches!(kind, Kind::Batch | Kind::Proposal);
+            !found_later
         })
         .map_err(TruncatedError::Read)?;
-    if !asked {
+    if !found_later {
         return Ok(());
     }
     let mut kept = store.truncated_entries();
-    if kept.len() >= ASIDE_FILES {
+    if kept.len() >= TRUNCATED_ENTRY_FILES_MAX {
         tracing::error!(
             first = last.get() + 1,
             last = tail.get(),
-            most = ASIDE_FILES,
+            most = TRUNCATED_ENTRY_FILES_MAX,
             "entries that were never committed are cut and not kept aside: there are too many already"
         );
         return Ok(());

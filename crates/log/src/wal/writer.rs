@@ -263,7 +263,7 @@ impl Writer {
     /// Reports how long the write took.
     fn note_sync(&self, was_asked: bool) {
         let Some(took) = self.shared.busy().filter(|_| was_asked) else { return };
-        if took > limits::DISK_ANSWERS.into() {
+        if took > limits::DISK_STALL_THRESHOLD.into() {
             tracing::warn!(ms = took.as_millis(), "the disk of the log took long to make a write durable");
         }
         if let Some(synced) = self.shared.synced.get() {

@@ -30,8 +30,8 @@ pub fn open<D: Disk + Clone + 'static>(disk: &D, wal: wal::Options) -> (ClusterL
         Wal::create(&disk, Path::new(DIR), "alone", NodeId::from_u128(1)).expect("creates");
     }
     let deaths = Deaths::default();
-    let told = deaths.clone();
-    let fatal = Box::new(move |error: &DiskError| told.lock().expect("no panic").push(error.to_string()));
+    let recorded = deaths.clone();
+    let fatal = Box::new(move |error: &DiskError| recorded.lock().expect("no panic").push(error.to_string()));
     let options = Options { wal, ..Options::default() };
     let opened = ClusterLog::open(disk, Path::new(DIR), options, &ThreadSpawner, Arc::new(Alone), fatal);
     let log = opened.expect("opens").0;

@@ -71,7 +71,7 @@ fn opening_thaws_volumes_and_removes_temporary_images() {
 
 /// With `HOLDFAST_POOL_DIR` this is the process that is killed. `HOLDFAST_POOL_KILLS` sets the number of rounds.
 #[test]
-fn a_pool_is_whole_after_a_kill_at_any_point() {
+fn pool_is_consistent_after_kill_at_any_point() {
     if let Some(dir) = env::var_os("HOLDFAST_POOL_DIR") {
         return work(&Pool::open(Path::new(&dir)));
     }
@@ -80,7 +80,7 @@ fn a_pool_is_whole_after_a_kill_at_any_point() {
     let rounds = env::var("HOLDFAST_POOL_KILLS").map_or(STEPS, |text| text.parse().unwrap());
     for round in 0..rounds {
         let mut agent = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "crashes::a_pool_is_whole_after_a_kill_at_any_point", "--nocapture"])
+            .args(["--exact", "crashes::pool_is_consistent_after_kill_at_any_point", "--nocapture"])
             .env("HOLDFAST_POOL_DIR", host.dir())
             .stdout(Stdio::piped())
             .spawn()

@@ -15,7 +15,7 @@ fn block_of(host: &Host, image: &Path, dir: &str) -> u64 {
 }
 
 #[test]
-fn fm_j2_a_damaged_image_is_refused_at_mount_and_left_as_it_is() {
+fn fm_j2_corrupt_image_fails_mount_and_is_untouched() {
     let host = Host::new();
     let pool = host.open();
     pool.create(A, SMALL).unwrap();
@@ -36,7 +36,7 @@ fn fm_j2_a_damaged_image_is_refused_at_mount_and_left_as_it_is() {
 }
 
 #[test]
-fn fm_j2_errors_of_a_mounted_volume_are_seen_and_remembered() {
+fn fm_j2_mounted_volume_errors_are_detected_and_recorded() {
     let host = Host::new();
     let pool = host.open();
     pool.create(A, SMALL).unwrap();
@@ -60,7 +60,7 @@ fn fm_j2_errors_of_a_mounted_volume_are_seen_and_remembered() {
 }
 
 #[test]
-fn fm_j2_a_damaged_pool_is_an_error_and_is_never_made_anew() {
+fn fm_j2_corrupt_pool_fails_and_is_never_recreated() {
     let host = Host::new();
     host.open().create(A, SMALL).unwrap();
     holdfast_pool::release(&host.dir()).unwrap();

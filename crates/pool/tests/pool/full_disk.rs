@@ -37,7 +37,7 @@ fn use_up(pool: &Pool, next: &mut u128) {
 }
 
 #[test]
-fn fm_j1_volumes_are_overwritten_under_snapshots_on_a_full_host() {
+fn fm_j1_snapshotted_volumes_stay_writable_on_full_host() {
     let host = Host::with_disk(720);
     let pool = host.open();
     // Larger than the pool's slack, which would hide a missing reservation.
@@ -89,7 +89,7 @@ fn fm_j1_volumes_are_overwritten_under_snapshots_on_a_full_host() {
 }
 
 #[test]
-fn the_pool_grows_when_a_trim_by_the_host_has_raised_its_need() {
+fn pool_grows_after_host_trim_raises_required_space() {
     let host = Host::with_disk(720);
     let pool = host.open();
     pool.create(A, ByteSize::from_mib(160)).unwrap();
@@ -109,7 +109,7 @@ fn the_pool_grows_when_a_trim_by_the_host_has_raised_its_need() {
 }
 
 #[test]
-fn reservations_stay_true_when_a_volume_is_copied_to_grow() {
+fn reservations_stay_correct_when_volume_grows_by_copy() {
     let host = Host::new();
     let pool = host.open();
     pool.create(A, ByteSize::from_mib(32)).unwrap();
@@ -132,7 +132,7 @@ fn reservations_stay_true_when_a_volume_is_copied_to_grow() {
 }
 
 #[test]
-fn fm_j1_no_pool_is_made_on_a_full_disk_until_there_is_room() {
+fn fm_j1_pool_creation_fails_until_disk_has_space() {
     let host = Host::with_disk(320);
     host.run("fallocate -l 100M disk/ballast");
     let (pool, free) = (host.open(), host_free(&host));

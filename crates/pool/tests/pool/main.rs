@@ -3,7 +3,7 @@
 mod crashes;
 mod damage;
 mod full_disk;
-mod life;
+mod lifecycle;
 
 use holdfast_pool::{Error, Image, Pool, Snapshot};
 use holdfast_types::{ByteSize, VolumeId};

@@ -1,6 +1,6 @@
 //! A bucket of an S3-compatible server (s3s, over real sockets, with signatures checked).
 
-use crate::world::*;
+use crate::fixture::*;
 use holdfast_restic::Error;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -44,16 +44,16 @@ impl S3Access for Allowance {
 }
 
 /// Makes a bucket the store of the world.
-fn serve(world: &mut World) -> Allowance {
-    let (root, allowance) = (world.dir.path().join("s3"), Allowance(Arc::new(i64::MAX.into())));
+fn serve(fixture: &mut RepositoryFixture) -> Allowance {
+    let (root, allowance) = (fixture.dir.path().join("s3"), Allowance(Arc::new(i64::MAX.into())));
     fs::create_dir_all(root.join("backups")).unwrap();
     let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(root).unwrap());
     builder.set_auth(SimpleAuth::from_single("the-user", "the-secret"));
     builder.set_access(allowance.clone());
     let service = builder.build();
-    let listener = world.runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    let listener = fixture.runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    world.runtime.spawn(async move {
+    fixture.runtime.spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
             let (service, served) = (service.clone(), auto::Builder::new(TokioExecutor::new()));
             tokio::spawn(async move { served.serve_connection(TokioIo::new(socket), service).await.is_ok() });
@@ -66,58 +66,58 @@ fn serve(world: &mut World) -> Allowance {
         ("AWS_ACCESS_KEY_ID", "the-user"),
         ("AWS_SECRET_ACCESS_KEY", "the-secret"),
     ];
-    world.store.variables = variables.map(|(name, value)| (name.into(), value.into())).into();
-    world.store.url = "s3://backups/of/this/org".into();
+    fixture.store.variables = variables.map(|(name, value)| (name.into(), value.into())).into();
+    fixture.store.url = "s3://backups/of/this/org".into();
     allowance
 }
 
 #[test]
-fn a_bucket_that_fails_half_way_loses_nothing_and_is_resumed() {
-    let mut world = World::new(30 * MIB);
-    world.write(0, 26 * MIB, 1);
-    let allowance = serve(&mut world);
-    assert!(matches!(world.open(), Err(Error::NoRepository { .. })));
-    let repository = world.init().unwrap();
+fn backup_resumes_without_loss_after_bucket_failure() {
+    let mut fixture = RepositoryFixture::new(30 * MIB);
+    fixture.write(0, 26 * MIB, 1);
+    let allowance = serve(&mut fixture);
+    assert!(matches!(fixture.open(), Err(Error::NoRepository { .. })));
+    let repository = fixture.init().unwrap();
 
     allowance.set(2);
-    let made = repository.back_up(&world.source(), &|_, _| ());
+    let made = repository.back_up(&fixture.source(), &|_, _| ());
     assert!(matches!(made, Err(Error::Store { .. })), "{made:?}");
     allowance.set(i64::MAX);
     assert_eq!(repository.list().unwrap(), []);
-    let first = world.back_up(&repository);
+    let first = fixture.back_up(&repository);
     assert!((9 * MIB..11 * MIB).contains(&first.added.bytes()), "two packs were there: {first:?}");
 
     // A store that fails is no damage, and a prune that it interrupts harms nothing.
     allowance.set(2);
-    let restored = world.restore(&repository, &first);
+    let restored = fixture.restore(&repository, &first);
     assert!(matches!(restored, Err(Error::Store { .. })), "{restored:?}");
     allowance.set(i64::MAX);
-    world.write(MIB, 24 * MIB, 2);
-    let second = world.back_up(&repository);
+    fixture.write(MIB, 24 * MIB, 2);
+    let second = fixture.back_up(&repository);
     allowance.set(2);
     let pruned = repository.prune(&[first.id]);
     assert!(matches!(pruned, Err(Error::Store { .. })), "{pruned:?}");
     allowance.set(i64::MAX);
-    world.assert_is_image(&world.restore(&repository, &second).unwrap());
+    fixture.assert_is_image(&fixture.restore(&repository, &second).unwrap());
     repository.prune(&[]).unwrap();
 
-    assert!(world.restic(&["snapshots", "--json"]).contains(&second.id));
+    assert!(fixture.restic(&["snapshots", "--json"]).contains(&second.id));
     // s3s answers restic's listing of packs with none, so restic checks the files of the bucket.
-    world.store.url = format!("{}/s3/backups/of/this/org", world.dir.path().display());
-    world.assert_restic_restores();
+    fixture.store.url = format!("{}/s3/backups/of/this/org", fixture.dir.path().display());
+    fixture.assert_restic_restores();
 }
 
 #[test]
-fn wrong_credentials_and_a_wrong_bucket_are_failures_of_the_store() {
-    let mut world = World::new(MIB);
-    serve(&mut world);
-    let url = std::mem::replace(&mut world.store.url, "s3://mistyped/prefix".into());
-    assert!(matches!(world.open(), Err(Error::Store { .. })));
-    world.store.url = url;
-    world.store.variables.insert("AWS_SECRET_ACCESS_KEY".into(), "a guess".into());
-    assert!(matches!(world.init(), Err(Error::Store { .. })));
-    world.store.variables.remove("AWS_ACCESS_KEY_ID");
-    world.store.variables.remove("AWS_SECRET_ACCESS_KEY");
-    let error = world.init().unwrap_err().to_string();
+fn wrong_credentials_or_bucket_are_store_errors() {
+    let mut fixture = RepositoryFixture::new(MIB);
+    serve(&mut fixture);
+    let url = std::mem::replace(&mut fixture.store.url, "s3://mistyped/prefix".into());
+    assert!(matches!(fixture.open(), Err(Error::Store { .. })));
+    fixture.store.url = url;
+    fixture.store.variables.insert("AWS_SECRET_ACCESS_KEY".into(), "a guess".into());
+    assert!(matches!(fixture.init(), Err(Error::Store { .. })));
+    fixture.store.variables.remove("AWS_ACCESS_KEY_ID");
+    fixture.store.variables.remove("AWS_SECRET_ACCESS_KEY");
+    let error = fixture.init().unwrap_err().to_string();
     assert!(error.contains("403"), "the bucket is asked, not the host's metadata service: {error}");
 }

@@ -1,6 +1,6 @@
 //! Repositories that are missing, unfinished or damaged.
 
-use crate::world::*;
+use crate::fixture::*;
 use holdfast_restic::Error;
 use holdfast_types::{Digest, volume::Backup};
 use std::{
@@ -15,86 +15,86 @@ fn zero_a_block(file: &Path, at: u64) {
 
 #[test]
 fn opening_creates_nothing_and_needs_the_password() {
-    let mut world = World::new(MIB);
-    assert!(matches!(world.open(), Err(Error::NoRepository { .. })));
-    fs::remove_dir(&world.store.url).expect("the store is still empty");
-    assert!(matches!(world.init(), Err(Error::Store { .. })), "as if it were not mounted");
-    fs::create_dir(&world.store.url).unwrap();
+    let mut fixture = RepositoryFixture::new(MIB);
+    assert!(matches!(fixture.open(), Err(Error::NoRepository { .. })));
+    fs::remove_dir(&fixture.store.url).expect("the store is still empty");
+    assert!(matches!(fixture.init(), Err(Error::Store { .. })), "as if it were not mounted");
+    fs::create_dir(&fixture.store.url).unwrap();
 
-    world.back_up(&world.init().unwrap());
-    let before = world.files("");
-    world.store.password = "a guess".into();
-    assert!(matches!(world.open(), Err(Error::WrongPassword { .. })));
-    assert!(matches!(world.init(), Err(Error::WrongPassword { .. })));
-    assert_eq!(world.files(""), before);
+    fixture.back_up(&fixture.init().unwrap());
+    let before = fixture.files("");
+    fixture.store.password = "a guess".into();
+    assert!(matches!(fixture.open(), Err(Error::WrongPassword { .. })));
+    assert!(matches!(fixture.init(), Err(Error::WrongPassword { .. })));
+    assert_eq!(fixture.files(""), before);
 }
 
 #[test]
-fn an_unfinished_repository_is_finished_and_a_broken_one_is_left_alone() {
-    let world = World::new(MIB);
-    let config = Path::new(&world.url()).join("config");
-    world.init().unwrap();
+fn init_completes_partial_repository_but_not_corrupt_one() {
+    let fixture = RepositoryFixture::new(MIB);
+    let config = Path::new(&fixture.url()).join("config");
+    fixture.init().unwrap();
     // As after a crash between the key and the config.
     fs::remove_file(&config).unwrap();
-    assert!(matches!(world.open(), Err(Error::NoRepository { .. })));
-    world.back_up(&world.init().unwrap());
-    assert_eq!(world.files("keys").len(), 1);
-    world.assert_restic_restores();
+    assert!(matches!(fixture.open(), Err(Error::NoRepository { .. })));
+    fixture.back_up(&fixture.init().unwrap());
+    assert_eq!(fixture.files("keys").len(), 1);
+    fixture.assert_restic_restores();
 
     fs::remove_file(&config).unwrap();
-    let before = world.files("");
-    assert!(world.init().unwrap_err().is_damage());
-    assert_eq!(world.files(""), before);
+    let before = fixture.files("");
+    assert!(fixture.init().unwrap_err().is_damage());
+    assert_eq!(fixture.files(""), before);
 }
 
 #[test]
-fn damage_is_found_and_does_not_spoil_later_backups() {
-    type Harm = fn(&World);
+fn corruption_is_detected_and_spares_later_backups() {
+    type Harm = fn(&RepositoryFixture);
     let harms: [(&str, Harm); 4] = [
-        ("a zeroed block", |world| zero_a_block(&world.files("data")[0], 100_000)),
-        ("a cut pack", |world| {
-            File::options().write(true).open(&world.files("data")[0]).unwrap().set_len(MIB).unwrap()
+        ("a zeroed block", |fixture| zero_a_block(&fixture.files("data")[0], 100_000)),
+        ("a cut pack", |fixture| {
+            File::options().write(true).open(&fixture.files("data")[0]).unwrap().set_len(MIB).unwrap()
         }),
-        ("a lost pack", |world| fs::remove_file(&world.files("data")[0]).unwrap()),
-        ("a damaged index", |world| zero_a_block(&world.files("index")[0], 20)),
+        ("a lost pack", |fixture| fs::remove_file(&fixture.files("data")[0]).unwrap()),
+        ("a damaged index", |fixture| zero_a_block(&fixture.files("index")[0], 20)),
     ];
     for (name, harm) in harms {
-        let world = World::new(3 * MIB);
-        world.write(0, 2 * MIB, 1);
-        let repository = world.init().unwrap();
-        let first = world.back_up(&repository);
-        harm(&world);
-        let error = world.restore(&repository, &first).unwrap_err();
+        let fixture = RepositoryFixture::new(3 * MIB);
+        fixture.write(0, 2 * MIB, 1);
+        let repository = fixture.init().unwrap();
+        let first = fixture.back_up(&repository);
+        harm(&fixture);
+        let error = fixture.restore(&repository, &first).unwrap_err();
         assert!(error.is_damage(), "{name}: {error}");
 
         assert_eq!(repository.repair().unwrap(), usize::from(name != "a lost pack"), "{name}");
-        let second = world.back_up(&repository);
+        let second = fixture.back_up(&repository);
         assert!(
             name == "a lost pack" || second.added.bytes() < 3 * MIB / 2,
             "{name}: what was intact is kept"
         );
-        world.assert_is_image(&world.restore(&repository, &second).unwrap());
-        world.assert_is_image(&world.restore(&repository, &first).unwrap());
+        fixture.assert_is_image(&fixture.restore(&repository, &second).unwrap());
+        fixture.assert_is_image(&fixture.restore(&repository, &first).unwrap());
         repository.prune(&[]).unwrap();
-        let said = world.restic(&["check", "--read-data"]);
-        assert!(said.contains("no errors were found"), "{name}: {said}");
+        let output = fixture.restic(&["check", "--read-data"]);
+        assert!(output.contains("no errors were found"), "{name}: {output}");
     }
 }
 
 #[test]
-fn other_content_than_was_reported_is_damage() {
-    let world = World::new(MIB);
-    let repository = world.init().unwrap();
-    let backup = Backup { content: Digest::from_sha256([1; 32]), ..world.back_up(&repository) };
-    assert!(world.restore(&repository, &backup).unwrap_err().is_damage());
+fn content_mismatch_is_reported_as_corruption() {
+    let fixture = RepositoryFixture::new(MIB);
+    let repository = fixture.init().unwrap();
+    let backup = Backup { content: Digest::from_sha256([1; 32]), ..fixture.back_up(&repository) };
+    assert!(fixture.restore(&repository, &backup).unwrap_err().is_damage());
 }
 
 #[test]
-fn an_older_backup_is_not_taken_for_a_damaged_latest_one() {
-    let world = World::new(MIB);
-    let repository = world.init().unwrap();
-    let (first, second) = (world.back_up(&repository), world.back_up(&repository));
-    zero_a_block(&Path::new(&world.url()).join("snapshots").join(second.id), 20);
+fn corrupt_latest_backup_does_not_fall_back_to_older() {
+    let fixture = RepositoryFixture::new(MIB);
+    let repository = fixture.init().unwrap();
+    let (first, second) = (fixture.back_up(&repository), fixture.back_up(&repository));
+    zero_a_block(&Path::new(&fixture.url()).join("snapshots").join(second.id), 20);
     assert!(repository.find("latest", None).unwrap_err().is_damage());
     assert_eq!(repository.find(&first.id, None).unwrap(), first);
     assert_eq!(repository.list().unwrap(), [first]);
@@ -102,11 +102,11 @@ fn an_older_backup_is_not_taken_for_a_damaged_latest_one() {
 
 #[test]
 fn an_image_that_cannot_be_read_leaves_no_snapshot() {
-    let world = World::new(16 * MIB);
-    world.write(0, 16 * MIB, 1);
+    let fixture = RepositoryFixture::new(16 * MIB);
+    fixture.write(0, 16 * MIB, 1);
     let (repository, image) =
-        (world.init().unwrap(), File::options().write(true).open(&world.image).unwrap());
-    let made = repository.back_up(&world.source(), &|_, _| image.set_len(0).unwrap());
+        (fixture.init().unwrap(), File::options().write(true).open(&fixture.image).unwrap());
+    let made = repository.back_up(&fixture.source(), &|_, _| image.set_len(0).unwrap());
     assert!(matches!(made, Err(Error::Image { .. })), "{made:?}");
-    assert!(world.files("snapshots").is_empty());
+    assert!(fixture.files("snapshots").is_empty());
 }

@@ -2,6 +2,6 @@
 
 mod bucket;
 mod damage;
+mod fixture;
 mod locks;
 mod round_trip;
-mod world;

@@ -1,6 +1,6 @@
 //! What is backed up comes back.
 
-use crate::world::*;
+use crate::fixture::*;
 use bytes::Bytes;
 use holdfast_restic::{Error, Source, content_hash};
 use holdfast_types::ByteSize;
@@ -21,49 +21,49 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 #[test]
-fn restic_and_rustic_read_what_we_wrote() {
-    let world = World::new(30 * MIB + 1234);
-    world.write(0, 10 * MIB, 1);
-    world.write(20 * MIB + 17, 100, 2);
-    let repository = world.init().unwrap();
-    let first = world.back_up(&repository);
-    world.write(3 * MIB, 4096, 3);
-    world.write(30 * MIB, 1234, 4);
-    let second = world.back_up(&repository);
+fn restic_and_rustic_read_our_repository() {
+    let fixture = RepositoryFixture::new(30 * MIB + 1234);
+    fixture.write(0, 10 * MIB, 1);
+    fixture.write(20 * MIB + 17, 100, 2);
+    let repository = fixture.init().unwrap();
+    let first = fixture.back_up(&repository);
+    fixture.write(3 * MIB, 4096, 3);
+    fixture.write(30 * MIB, 1234, 4);
+    let second = fixture.back_up(&repository);
     assert!(first.added.bytes() > 10 * MIB && second.added.bytes() < 100 << 10, "{first:?} {second:?}");
     assert_eq!(second.size.bytes(), 30 * MIB + 1234);
-    assert_eq!(world.open().unwrap().list().unwrap(), [first.clone(), second.clone()]);
+    assert_eq!(fixture.open().unwrap().list().unwrap(), [first.clone(), second.clone()]);
 
-    let listed = world.restic(&["snapshots", "--json"]);
+    let listed = fixture.restic(&["snapshots", "--json"]);
     for part in [&*first.id, &second.id, "2023-11-14T22:13:20.123Z", "cluster=the-cluster", "/volume.img"] {
         assert!(listed.contains(part), "{part} in {listed}");
     }
-    world.assert_restic_restores();
+    fixture.assert_restic_restores();
 
-    let backends = RepositoryBackends::new(Arc::new(ReadOnly(world.url().into())), None);
+    let backends = RepositoryBackends::new(Arc::new(ReadOnly(fixture.url().into())), None);
     let rustic =
         rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends).unwrap();
-    let rustic = rustic.open(&Credentials::password(&world.store.password)).unwrap();
+    let rustic = rustic.open(&Credentials::password(&fixture.store.password)).unwrap();
     let found = rustic.check(CheckOptions::default().read_data(true)).unwrap();
     assert!(found.0.is_empty(), "{found:?}");
-    let (rustic, dumped) = (rustic.to_indexed().unwrap(), world.dir.path().join("dumped"));
+    let (rustic, dumped) = (rustic.to_indexed().unwrap(), fixture.dir.path().join("dumped"));
     let node = rustic.node_from_snapshot_path("latest:volume.img", |_| true).unwrap();
     rustic.dump(&node, &mut File::create(&dumped).unwrap()).unwrap();
-    world.assert_is_image(&dumped);
+    fixture.assert_is_image(&dumped);
 
     // Over a file with other content.
-    fs::write(world.dir.path().join("restored"), vec![1; 31 * MIB as usize]).unwrap();
-    world.assert_is_image(&world.restore(&repository, &second).unwrap());
+    fs::write(fixture.dir.path().join("restored"), vec![1; 31 * MIB as usize]).unwrap();
+    fixture.assert_is_image(&fixture.restore(&repository, &second).unwrap());
 }
 
 #[test]
 fn holes_are_neither_read_nor_written() {
-    let world = World::new(100 << 30);
-    world.write(50 << 30, MIB, 1);
-    let (repository, read) = (world.init().unwrap(), AtomicU64::new(0));
-    let backup = repository.back_up(&world.source(), &|_, all| read.store(all, Ordering::Relaxed)).unwrap();
+    let fixture = RepositoryFixture::new(100 << 30);
+    fixture.write(50 << 30, MIB, 1);
+    let (repository, read) = (fixture.init().unwrap(), AtomicU64::new(0));
+    let backup = repository.back_up(&fixture.source(), &|_, all| read.store(all, Ordering::Relaxed)).unwrap();
     assert!((MIB..=4 * MIB).contains(&read.into_inner()) && backup.added.bytes() < 2 * MIB, "{backup:?}");
-    let restored = world.restore(&repository, &backup).unwrap();
+    let restored = fixture.restore(&repository, &backup).unwrap();
     let meta = restored.metadata().unwrap();
     assert!(meta.len() == 100 << 30 && meta.blocks() * 512 < 4 * MIB, "{meta:?}");
 
@@ -78,24 +78,24 @@ fn holes_are_neither_read_nor_written() {
 
 #[test]
 fn a_large_image_has_large_chunks() {
-    let world = World::new((1 << 40) + 4096);
+    let fixture = RepositoryFixture::new((1 << 40) + 4096);
     for (at, length, seed) in [(MIB, 100, 1), (7 * MIB, 2 * MIB, 2), (1 << 40, 4096, 3)] {
-        world.write(at, length, seed);
+        fixture.write(at, length, seed);
     }
-    let (repository, read) = (world.init().unwrap(), AtomicU64::new(0));
-    let backup = repository.back_up(&world.source(), &|_, all| read.store(all, Ordering::Relaxed)).unwrap();
+    let (repository, read) = (fixture.init().unwrap(), AtomicU64::new(0));
+    let backup = repository.back_up(&fixture.source(), &|_, all| read.store(all, Ordering::Relaxed)).unwrap();
     assert_eq!(read.into_inner(), 3 * 4 * MIB + 4096);
-    let restored = world.restore(&repository, &backup).unwrap();
+    let restored = fixture.restore(&repository, &backup).unwrap();
     assert_eq!(content_hash(&restored, &CancellationToken::new()).unwrap(), backup.content);
 }
 
 #[test]
-fn a_backup_is_found_by_id_prefix_or_latest_and_only_for_its_cluster() {
-    let world = World::new(MIB);
-    let repository = world.init().unwrap();
+fn finds_backup_by_id_prefix_or_latest_within_cluster() {
+    let fixture = RepositoryFixture::new(MIB);
+    let repository = fixture.init().unwrap();
     assert!(matches!(repository.find("latest", None), Err(Error::NoBackup { .. })));
     // Of 17 ids, two begin with the same digit.
-    let all: Vec<_> = (0..17).map(|_| world.back_up(&repository)).collect();
+    let all: Vec<_> = (0..17).map(|_| fixture.back_up(&repository)).collect();
     assert_eq!(repository.find("latest", Some(CLUSTER)).unwrap(), all[16]);
     assert_eq!(repository.find(&all[3].id[..12], None).unwrap(), all[3]);
     assert!(
@@ -109,46 +109,46 @@ fn a_backup_is_found_by_id_prefix_or_latest_and_only_for_its_cluster() {
 }
 
 #[test]
-fn prune_frees_room_and_keeps_the_rest_whole() {
-    let world = World::new(12 * MIB);
-    world.write(0, 12 * MIB, 1);
-    let repository = world.init().unwrap();
-    let first = world.back_up(&repository);
-    world.write(MIB, 10 * MIB, 2);
-    let second = world.back_up(&repository);
-    let unfinished = world.files("data")[0].with_extension("x#1");
+fn prune_frees_space_and_keeps_remaining_backups_intact() {
+    let fixture = RepositoryFixture::new(12 * MIB);
+    fixture.write(0, 12 * MIB, 1);
+    let repository = fixture.init().unwrap();
+    let first = fixture.back_up(&repository);
+    fixture.write(MIB, 10 * MIB, 2);
+    let second = fixture.back_up(&repository);
+    let unfinished = fixture.files("data")[0].with_extension("x#1");
     fs::write(&unfinished, "of a killed writer").unwrap();
-    assert!(size_of(&world.files("data")) > 22 * MIB);
+    assert!(size_of(&fixture.files("data")) > 22 * MIB);
 
     repository.prune(&[first.id.clone(), "0".repeat(64)]).unwrap();
-    assert!(size_of(&world.files("data")) < 14 * MIB && !unfinished.exists());
+    assert!(size_of(&fixture.files("data")) < 14 * MIB && !unfinished.exists());
     assert_eq!(repository.list().unwrap(), std::slice::from_ref(&second));
-    assert!(matches!(world.restore(&repository, &first), Err(Error::NoBackup { .. })));
-    world.assert_is_image(&world.restore(&repository, &second).unwrap());
-    world.assert_restic_restores();
+    assert!(matches!(fixture.restore(&repository, &first), Err(Error::NoBackup { .. })));
+    fixture.assert_is_image(&fixture.restore(&repository, &second).unwrap());
+    fixture.assert_restic_restores();
 
     // And we read what restic has rewritten.
-    world.write(0, 6 * MIB, 3);
-    let third = world.back_up(&repository);
-    world.restic(&["forget", &second.id, "--prune", "--max-unused", "0"]);
-    world.assert_is_image(&world.restore(&repository, &third).unwrap());
-    assert!(world.back_up(&repository).added.bytes() < 100 << 10);
+    fixture.write(0, 6 * MIB, 3);
+    let third = fixture.back_up(&repository);
+    fixture.restic(&["forget", &second.id, "--prune", "--max-unused", "0"]);
+    fixture.assert_is_image(&fixture.restore(&repository, &third).unwrap());
+    assert!(fixture.back_up(&repository).added.bytes() < 100 << 10);
 }
 
 #[test]
-fn uploads_keep_to_the_rate_and_a_slow_one_can_be_cancelled() {
-    let world = World::new(MIB);
-    world.write(0, MIB, 1);
+fn uploads_are_rate_limited_and_cancellable() {
+    let fixture = RepositoryFixture::new(MIB);
+    fixture.write(0, MIB, 1);
     let cancel = CancellationToken::new();
-    let repository = world.init_with(cancel.clone()).unwrap();
+    let repository = fixture.init_with(cancel.clone()).unwrap();
     let (rate, begun) = (Some(ByteSize::from_mib(4)), Instant::now());
-    repository.back_up(&Source { rate, ..world.source() }, &|_, _| ()).unwrap();
+    repository.back_up(&Source { rate, ..fixture.source() }, &|_, _| ()).unwrap();
     assert!(begun.elapsed() >= Duration::from_millis(250));
 
-    world.write(0, MIB, 2);
-    let for_days = Source { rate: Some(ByteSize::from_bytes(1)), ..world.source() };
+    fixture.write(0, MIB, 2);
+    let for_days = Source { rate: Some(ByteSize::from_bytes(1)), ..fixture.source() };
     assert_eq!(repository.back_up(&for_days, &|_, _| cancel.cancel()), Err(Error::Cancelled));
-    assert_eq!(world.files("snapshots").len(), 1);
+    assert_eq!(fixture.files("snapshots").len(), 1);
 }
 
 /// A directory for `rustic_core`, without our code.

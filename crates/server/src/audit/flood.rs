@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_a_bounded_number_of_lines_and_one_that_counts_the_rest() {
+    fn flood_writes_bounded_lines_and_one_summary() {
         let mut floods = Floods::default();
         let at = |second: u64| Timestamp::from_ms(second * 1000);
         let mut written = 0;
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_are_bounded_too() {
+    fn tracked_sources_are_bounded() {
         let mut floods = Floods::default();
         for nth in 0..2 * FLOOD_SOURCES {
             floods.count(&format!("source {nth}"), Timestamp::ZERO);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn one_machines_addresses_are_one_source() {
+    fn addresses_of_one_host_count_as_one_source() {
         for (address, wanted) in [
             ("10.0.0.1", "10.0.0.1"),
             ("::ffff:10.0.0.1", "10.0.0.1"),

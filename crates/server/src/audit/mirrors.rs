@@ -1,7 +1,7 @@
 //! Copies of the other servers' journals, shown while those servers do not answer.
 
 use super::{Filter, JournalPage};
-use crate::audit::journal::JOURNAL_RECENT;
+use crate::audit::journal::JOURNAL_CACHED_LINES_MAX;
 use holdfast_api::AuditRow;
 use holdfast_types::{EventId, NodeId, Timestamp};
 use std::{
@@ -34,7 +34,7 @@ impl Mirrors {
         let fresh = piece.rows.iter().filter(|row| row.seq > mirror.to).cloned();
         mirror.rows.extend(fresh.collect::<Vec<_>>());
         mirror.to = mirror.to.max(piece.reached);
-        while mirror.rows.len() > JOURNAL_RECENT {
+        while mirror.rows.len() > JOURNAL_CACHED_LINES_MAX {
             mirror.from = mirror.rows.pop_front().map_or(mirror.from, |row| row.seq);
         }
     }

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_looks_like_a_secret_is_replaced_and_seen_to_be() {
+    fn secret_like_values_are_visibly_redacted() {
         let (request, found) = of(&json!({
             "name": "ann", "password": "hunter2", "nested": { "db_secret": ["one", 2], "note": "say hf_abc" },
             "url": "postgres://shop:pw@db/shop", "api_key": "k", "keep": "https://host:80/a@b", "expires_in": "1h",
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_configuration_are_not_kept_and_their_keys_are() {
+    fn redacts_config_values_and_keeps_keys() {
         let edit = |key: &str, value: Value| json!({ "key": key, "put": { "set": { "value": value } } });
         let nested = json!({ "user": "ann", "dsn": ["a long one", 17] });
         let (request, found) =
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_does_not_give_away_what_the_body_hides() {
+    fn reason_does_not_leak_redacted_values() {
         let (request, found) = of(&json!({ "password": "hunter2" }));
         let reason = scrubbed("invalid value \"hunter2\" at line 1".to_owned(), &request, &found);
         assert_eq!(reason, "invalid value \"[redacted]\" at line 1");
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_body_is_cut_and_says_so() {
+    fn long_body_is_truncated_and_marked() {
         let (request, _) = of(&json!({ "text": "ü".repeat(JOURNAL_BODY) }));
         let text = request.body.as_ref().and_then(Value::as_str).expect("text");
         assert!(text.len() <= JOURNAL_BODY && text.starts_with("{\"text\":\"ü"), "{}", text.len());

@@ -20,7 +20,7 @@ mod drill;
 mod scheduler;
 mod worker;
 
-use crate::{backups::scheduler::BACKUP_AGAIN_MAX, core::Core};
+use crate::{backups::scheduler::BACKUP_BACKOFF_MAX, core::Core};
 use holdfast_backup::{Key, OpenStoreError, Store};
 use holdfast_domain::BackupStep;
 use holdfast_log::Log;
@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use worker::Worker;
 
 /// The minimum backup interval.
-const BACKUP_EVERY_MIN: DurationMs = DurationMs::from_secs(1);
+const BACKUP_INTERVAL_MIN: DurationMs = DurationMs::from_secs(1);
 
 /// The backup settings of a server.
 #[derive(Clone, Debug)]
@@ -64,13 +64,16 @@ pub enum SettingsError {
     #[error(transparent)]
     OpenStore(#[from] OpenStoreError),
     /// The location is too long to be recorded.
-    #[error("the location for backups is too long: {length} characters (maximum {})", limits::BACKUP_TEXT)]
+    #[error(
+        "the location for backups is too long: {length} characters (maximum {})",
+        limits::BACKUP_TEXT_CHARS
+    )]
     Long {
         /// Its length.
         length: usize,
     },
     /// An interval is too short.
-    #[error("{what} every {given} is too often (minimum {})", BACKUP_EVERY_MIN)]
+    #[error("{what} every {given} is too often (minimum {})", BACKUP_INTERVAL_MIN)]
     Often {
         /// The action.
         what: &'static str,
@@ -87,7 +90,7 @@ impl Settings {
     /// What is wrong.
     pub fn check(&self) -> Result<(), SettingsError> {
         let length = self.place.chars().count();
-        if length > limits::BACKUP_TEXT {
+        if length > limits::BACKUP_TEXT_CHARS {
             return Err(SettingsError::Long { length });
         }
         if self.place.is_empty() || (self.place.contains("://") && !self.place.starts_with("file://")) {
@@ -95,7 +98,7 @@ impl Settings {
         }
         let often = [("a backup", Some(self.every)), ("archiving", self.archive), ("a drill", self.drill)];
         for (what, given) in often {
-            if let Some(given) = given.filter(|given| *given < BACKUP_EVERY_MIN) {
+            if let Some(given) = given.filter(|given| *given < BACKUP_INTERVAL_MIN) {
                 return Err(SettingsError::Often { what, given });
             }
         }
@@ -184,7 +187,7 @@ impl Backups {
             };
             tracing::error!(%why, "the backup task has stopped; it restarts in a while");
             self.failed(BackupStep::Backup, &why, core.now());
-            let wait = tokio::time::sleep(BACKUP_AGAIN_MAX.into());
+            let wait = tokio::time::sleep(BACKUP_BACKOFF_MAX.into());
             if stop.run_until_cancelled(wait).await.is_none() {
                 return;
             }
@@ -215,7 +218,7 @@ mod tests {
         Settings {
             place: place.into(),
             key: Key::new([1; 32]),
-            every: limits::BACKUP_EVERY,
+            every: limits::BACKUP_INTERVAL,
             keep: NonZeroUsize::MIN,
             archive: None,
             drill: None,
@@ -225,13 +228,13 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_can_never_work_are_told_from_a_store_that_is_away() {
+    fn distinguishes_invalid_settings_from_unreachable_store() {
         settings("/nowhere/at/all").check().expect("a disk that is not mounted is no mistake");
-        for (place, told) in
+        for (place, expected) in
             [("ftp://host/x", "no place for backups"), ("s3://", "no place"), ("", "cannot use")]
         {
             let error = settings(place).check().expect_err(place).to_string();
-            assert!(error.contains(told), "{place}: {error}");
+            assert!(error.contains(expected), "{place}: {error}");
         }
         let error = settings(&"x".repeat(500)).check().expect_err("too long").to_string();
         assert!(error.contains("500 characters"), "{error}");

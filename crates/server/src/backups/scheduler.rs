@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 /// The longest such wait.
-pub(super) const BACKUP_AGAIN_MAX: DurationMs = DurationMs::from_secs(300);
+pub(super) const BACKUP_BACKOFF_MAX: DurationMs = DurationMs::from_secs(300);
 
 /// The pause after a failed step.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +28,7 @@ impl Retry {
             Self::default()
         } else {
             let tries = self.tries.saturating_add(1);
-            Self { tries, until: now.plus(backoff(tries, BACKUP_AGAIN_MAX)) }
+            Self { tries, until: now.plus(backoff(tries, BACKUP_BACKOFF_MAX)) }
         };
     }
 }
@@ -52,23 +52,23 @@ impl Worker {
     /// Makes backups and drills when they are due.
     pub(super) async fn schedule(&self) {
         let (mut backup_rest, mut drill_rest) = (Retry::default(), Retry::default());
-        let (mut reuse, mut asked) = (Reuse::Objects, false);
+        let (mut reuse, mut requested) = (Reuse::Objects, false);
         loop {
             let settings = self.settings();
             let (backup, drill) =
                 due(&self.core.state().backups, &settings.place, settings.every, settings.drill);
             // A requested backup that failed stays due.
-            let backup = if asked { backup_rest.until } else { backup.max(backup_rest.until) };
+            let backup = if requested { backup_rest.until } else { backup.max(backup_rest.until) };
             let drill = drill.map(|at| at.max(drill_rest.until)).filter(|at| *at < backup);
             // A time that was recorded while the log's clock was ahead must not delay the next backup for long.
-            let most = settings.every.max(BACKUP_AGAIN_MAX);
+            let most = settings.every.max(BACKUP_BACKOFF_MAX);
             let wait = drill.unwrap_or(backup).since(self.core.now()).min(most);
             let now = tokio::select! {
                 biased;
                 () = self.backups.0.asked.notified() => true,
                 () = tokio::time::sleep(wait.into()) => false,
             };
-            asked |= now;
+            requested |= now;
             if drill.is_some() && !now {
                 let done = self.run_step(BackupStep::Drill, self.drill()).await.is_ok();
                 drill_rest.after(done, self.core.now());
@@ -80,7 +80,7 @@ impl Worker {
                 _ => Reuse::Objects,
             };
             backup_rest.after(made.is_ok(), self.core.now());
-            asked &= made.is_err();
+            requested &= made.is_err();
             if made.is_ok() {
                 let pruned = self.run_step(BackupStep::Prune, self.prune()).await;
                 tracing::debug!(done = pruned.is_ok(), "pruned old backups");
@@ -184,12 +184,12 @@ impl Worker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backups::worker::BACKUP_AGAIN_MIN;
+    use crate::backups::worker::BACKUP_BACKOFF_MIN;
     use holdfast_domain::state::{BackupDrilled, BackupMade};
     use holdfast_types::EventId;
 
     #[test]
-    fn what_is_due_is_known_from_the_log_and_the_place() {
+    fn due_times_follow_from_log_and_destination() {
         let (hour, day) = (DurationMs::from_secs(3600), DurationMs::from_secs(24 * 3600));
         let at = Timestamp::from_ms(5_000_000);
         let mut backups = Backups::default();
@@ -206,12 +206,12 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_fails_rests_longer_each_time() {
+    fn failing_step_backs_off() {
         let (mut rest, now) = (Retry::default(), Timestamp::from_ms(1000));
         rest.after(false, now);
-        assert_eq!(rest.until, now.plus(BACKUP_AGAIN_MIN));
+        assert_eq!(rest.until, now.plus(BACKUP_BACKOFF_MIN));
         rest.after(false, now);
-        assert!(rest.until > now.plus(BACKUP_AGAIN_MIN));
+        assert!(rest.until > now.plus(BACKUP_BACKOFF_MIN));
         rest.after(true, now);
         assert_eq!(rest.until, Timestamp::ZERO);
     }

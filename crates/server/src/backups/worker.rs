@@ -10,11 +10,11 @@ use holdfast_types::{DurationMs, EventId, Timestamp, limits};
 use std::{error::Error, path::Path, sync::Arc};
 
 /// The first wait before a step of a backup that failed is tried again; doubles each time.
-pub(super) const BACKUP_AGAIN_MIN: DurationMs = DurationMs::from_secs(1);
+pub(super) const BACKUP_BACKOFF_MIN: DurationMs = DurationMs::from_secs(1);
 /// A step that keeps failing is recorded in the log at this interval.
-const BACKUP_FAILED_AGAIN: DurationMs = DurationMs::from_secs(3600);
+const BACKUP_FAILURE_REPEAT_INTERVAL: DurationMs = DurationMs::from_secs(3600);
 /// A step that fails again after a success is recorded again only after this time.
-const BACKUP_FAILED_APART: DurationMs = DurationMs::from_secs(300);
+const BACKUP_FAILURE_MIN_INTERVAL: DurationMs = DurationMs::from_secs(300);
 /// Maximum pause after a failed archive step, unless the interval is longer.
 const ARCHIVE_AGAIN: DurationMs = DurationMs::from_secs(10);
 
@@ -47,7 +47,7 @@ impl StepError {
     }
 
     pub(super) fn new(why: &str) -> Self {
-        let bounded = |text: &str| text.chars().take(limits::BACKUP_TEXT).collect();
+        let bounded = |text: &str| text.chars().take(limits::BACKUP_TEXT_CHARS).collect();
         Self { why: bounded(why), damaged: false }
     }
 }
@@ -60,7 +60,7 @@ impl<E: Error> From<E> for StepError {
 
 /// The pause after this many failures in a row.
 pub(super) fn backoff(tries: u32, most: DurationMs) -> DurationMs {
-    let doubled = BACKUP_AGAIN_MIN.as_ms() << tries.saturating_sub(1).min(16);
+    let doubled = BACKUP_BACKOFF_MIN.as_ms() << tries.saturating_sub(1).min(16);
     DurationMs::from_ms(doubled.min(most.as_ms()))
 }
 
@@ -175,35 +175,35 @@ impl Worker {
 fn should_record(last: Option<&BackupFailed>, now: Timestamp) -> bool {
     match last.map(|last| (last.at, last.over)) {
         None => true,
-        Some((at, None)) => at.plus(BACKUP_FAILED_AGAIN) <= now,
-        Some((_, Some(over))) => over.plus(BACKUP_FAILED_APART) <= now,
+        Some((at, None)) => at.plus(BACKUP_FAILURE_REPEAT_INTERVAL) <= now,
+        Some((_, Some(over))) => over.plus(BACKUP_FAILURE_MIN_INTERVAL) <= now,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backups::scheduler::BACKUP_AGAIN_MAX;
+    use crate::backups::scheduler::BACKUP_BACKOFF_MAX;
 
     #[test]
-    fn a_failure_that_goes_on_or_comes_again_fills_no_log() {
+    fn repeated_failure_does_not_flood_log() {
         let at = Timestamp::from_ms(1_000_000);
         let last = |over| BackupFailed { why: String::new(), at, over };
         assert!(should_record(None, at));
         let goes_on = last(None);
         assert!(!should_record(Some(&goes_on), at.plus(DurationMs::from_secs(3599))));
-        assert!(should_record(Some(&goes_on), at.plus(BACKUP_FAILED_AGAIN)));
+        assert!(should_record(Some(&goes_on), at.plus(BACKUP_FAILURE_REPEAT_INTERVAL)));
         let over = at.plus(DurationMs::from_secs(10));
         let again = last(Some(over));
         assert!(!should_record(Some(&again), over.plus(DurationMs::from_secs(299))));
-        assert!(should_record(Some(&again), over.plus(BACKUP_FAILED_APART)));
+        assert!(should_record(Some(&again), over.plus(BACKUP_FAILURE_MIN_INTERVAL)));
     }
 
     #[test]
-    fn waits_grow_to_their_bound() {
-        let waits: Vec<u64> = (1..=12).map(|tries| backoff(tries, BACKUP_AGAIN_MAX).as_ms()).collect();
+    fn backoff_grows_to_limit() {
+        let waits: Vec<u64> = (1..=12).map(|tries| backoff(tries, BACKUP_BACKOFF_MAX).as_ms()).collect();
         assert_eq!(waits[..4], [1000, 2000, 4000, 8000]);
-        assert_eq!(waits[11], BACKUP_AGAIN_MAX.as_ms());
+        assert_eq!(waits[11], BACKUP_BACKOFF_MAX.as_ms());
         assert_eq!(backoff(u32::MAX, ARCHIVE_AGAIN), ARCHIVE_AGAIN);
     }
 }

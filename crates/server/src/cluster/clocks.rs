@@ -46,7 +46,7 @@ pub(crate) fn of(clocks: &Clocks, node: NodeId) -> Timestamp {
 fn how(ahead: i64) -> Option<String> {
     let apart = DurationMs::from_ms(ahead.unsigned_abs());
     let way = if ahead > 0 { "ahead of" } else { "behind" };
-    (apart > limits::CLOCK_OFF).then(|| format!("{} {way}", apart.roughly()))
+    (apart > limits::CLOCK_SKEW_MAX).then(|| format!("{} {way}", apart.roughly()))
 }
 
 #[cfg(test)]
@@ -72,12 +72,15 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_is_named_with_its_member_and_by_how_much() {
+    fn reports_skewed_clock_with_member_and_offset() {
         let one = clocks([2 * HOUR + 900, 0, 400], &[1]);
         assert_eq!(trouble(&one, id(1)).as_deref(), Some("its clock is 2h ahead of the others"));
         assert_eq!(trouble(&one, id(2)), None);
-        let said = warning(&one).expect("it is off");
-        assert!(said.contains("of this member is 2h ahead of the others, so it does not lead"), "{said}");
+        let message = warning(&one).expect("it is off");
+        assert!(
+            message.contains("of this member is 2h ahead of the others, so it does not lead"),
+            "{message}"
+        );
         let other = clocks([0, -HOUR / 2, 0], &[2]);
         assert_eq!(trouble(&other, id(2)).as_deref(), Some("its clock is 30m behind the others"));
         assert_eq!(warning(&other), None, "that is said where it is wrong");
@@ -85,10 +88,10 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_are_all_apart_accuse_none_of_them() {
+    fn blames_no_member_when_all_clocks_disagree() {
         let all = Clocks { agree: false, ..clocks([2 * HOUR, 0, -HOUR], &[]) };
-        assert!(trouble(&all, id(1)).is_some_and(|said| said.ends_with("no majority agrees")));
-        assert!(warning(&all).is_some_and(|said| said.contains("no majority of them agrees")));
+        assert!(trouble(&all, id(1)).is_some_and(|message| message.ends_with("no majority agrees")));
+        assert!(warning(&all).is_some_and(|message| message.contains("no majority of them agrees")));
         assert_eq!(trouble(&all, id(2)), None);
         assert_eq!(warning(&Clocks { agree: false, ..clocks([0, 3, 9], &[]) }), None, "too few are known");
     }

@@ -4,7 +4,7 @@ use super::{
     Cluster, Leader,
     rpc_messages::{RpcRequest, RpcResponse},
 };
-use super::{HANDOVER, PEER_CURRENT};
+use super::{LEADER_TRANSFER_TIMEOUT, MEMBER_LIST_TTL};
 use crate::core::Core;
 use holdfast_log::{
     Log as _,
@@ -32,7 +32,7 @@ impl Cluster {
 
     /// How long the log's disk has not answered, if that is too long.
     pub fn disk_hangs(&self) -> Option<Duration> {
-        self.0.log.disk_silent().filter(|silent| *silent > Duration::from(limits::DISK_ANSWERS))
+        self.0.log.disk_silent().filter(|silent| *silent > Duration::from(limits::DISK_STALL_THRESHOLD))
     }
 
     /// The current leader if its disk hangs; it may be this member.
@@ -43,7 +43,7 @@ impl Cluster {
             log.unfit().has(Unfit::DISK)
         } else {
             log.peer_health().get(&node).is_some_and(|checked| {
-                checked.asked.elapsed() < Duration::from(PEER_CURRENT)
+                checked.asked.elapsed() < Duration::from(MEMBER_LIST_TTL)
                     && checked.health.unfit.has(Unfit::DISK)
             })
         };
@@ -61,7 +61,7 @@ impl Cluster {
         to: NodeId,
         why: Vec<u8>,
     ) -> Result<HandedOver, TransportError> {
-        let (ask, timeout) = (RpcRequest::HandOver { to, why }, Duration::from(HANDOVER));
+        let (ask, timeout) = (RpcRequest::HandOver { to, why }, Duration::from(LEADER_TRANSFER_TIMEOUT));
         match self.call(leader.node, &leader.member, &ask, timeout + timeout / 2).await? {
             RpcResponse::HandedOver { epoch, gap_ms } => {
                 Ok(HandedOver { epoch, gap: Duration::from_millis(gap_ms) })

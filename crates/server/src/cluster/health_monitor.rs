@@ -1,7 +1,7 @@
 //! Logs changes in the cluster's health, one line each. The consensus library's own log has a line for every failed
 //! heartbeat and is not used.
 
-use super::{Cluster, PEER_CURRENT};
+use super::{Cluster, MEMBER_LIST_TTL};
 use holdfast_log::cluster::Status;
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, time::Duration};
@@ -41,7 +41,7 @@ impl Cluster {
     pub(crate) async fn monitor_health(self, shutdown: CancellationToken) {
         let mut monitor = Monitor::default();
         // No peer has been heard from right after a start.
-        let mut interval = Duration::from(PEER_CURRENT);
+        let mut interval = Duration::from(MEMBER_LIST_TTL);
         while shutdown.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
             interval = INTERVAL;
             let status = self.log().status();
@@ -82,7 +82,7 @@ impl Monitor {
 /// The leader, if it was heard here or a majority answered it lately.
 fn heard_leader(status: &Status) -> Option<NodeId> {
     let is_alone = status.voters.iter().eq([&status.own]);
-    let is_heard = status.heard.is_some_and(|heard| heard < Duration::from(PEER_CURRENT));
+    let is_heard = status.heard.is_some_and(|heard| heard < Duration::from(MEMBER_LIST_TTL));
     status.leader.filter(|_| is_alone || is_heard)
 }
 
@@ -111,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_that_is_lost_and_found_is_told_of_once_each() {
-        let (now, long_ago) = (Duration::ZERO, Duration::from(PEER_CURRENT));
+    fn quorum_loss_and_recovery_are_each_reported_once() {
+        let (now, long_ago) = (Duration::ZERO, Duration::from(MEMBER_LIST_TTL));
         let mut standing = Monitor::default();
         assert_eq!(standing.check(&leads(now)), [HealthChange::Leads(Some(id(1)))]);
         assert_eq!(standing.check(&leads(now)), []);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_that_nobody_has_answered_yet_is_no_trouble() {
+    fn new_leader_without_responses_yet_raises_no_alert() {
         let mut standing = Monitor::default();
         let follows = Status { leader: Some(id(2)), ..leads(Duration::ZERO) };
         assert_eq!(standing.check(&follows), [HealthChange::Leads(Some(id(2)))]);
@@ -138,12 +138,12 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_alone_says_nothing() {
+    fn single_member_reports_nothing() {
         assert_eq!(Monitor::default().check(&status(&[1], &[], &[(1, 9)])), []);
     }
 
     #[test]
-    fn a_member_that_falls_behind_is_told_of_until_it_has_caught_up() {
+    fn lagging_member_is_reported_until_caught_up() {
         let mut standing = Monitor::default();
         standing.check(&leads(Duration::ZERO));
         let mut at = |stored: u64| {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_lead_any_more_does_not_know_that_a_member_has_caught_up() {
+    fn former_leader_does_not_report_member_caught_up() {
         let mut standing = Monitor::default();
         let mut far = leads(Duration::ZERO);
         far.committed = Index::new(5000);

@@ -212,20 +212,20 @@ fn pending(
     let path = data_dir.join(FILE);
     let Settings { name, peer, api, .. } = settings;
     let secret = invitation.secret.hash();
-    let asked = postcard::to_stdvec(&(secret, name, peer, api, votes)).expect("it is plain data");
-    let asked = hex::encode(Sha256::digest(&asked));
+    let payload = postcard::to_stdvec(&(secret, name, peer, api, votes)).expect("it is plain data");
+    let payload = hex::encode(Sha256::digest(&payload));
     let kept = std::fs::read_to_string(&path).unwrap_or_default();
     let mut lines = kept.lines();
-    let same = lines.next() == Some(&format!("asked = \"{asked}\""));
+    let same = lines.next() == Some(&format!("asked = \"{payload}\""));
     let id = lines.next().and_then(|line| line.strip_prefix("request = \"")?.strip_suffix('"')?.parse().ok());
     // An id that was created with a wrong clock would always be refused.
     let now = SystemClock.now();
-    let taken = now.minus(limits::REQUEST_HORIZON)..=now.plus(limits::REQUEST_AHEAD);
+    let taken = now.minus(limits::REQUEST_ID_TTL)..=now.plus(limits::REQUEST_ID_SKEW_MAX);
     if let Some(id) = id.filter(|id: &RequestId| same && taken.contains(&id.time())) {
         return Ok(id);
     }
     let id = RequestId::from_parts(now, OsRandom.u128());
-    let text = format!("asked = \"{asked}\"\nrequest = \"{id}\"\n");
+    let text = format!("asked = \"{payload}\"\nrequest = \"{id}\"\n");
     holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())?;
     Ok(id)
 }
@@ -238,9 +238,9 @@ impl Cluster {
         if join.first() != Some(&VERSION) {
             return Err(refused("it uses another protocol version than this member: use the same release"));
         }
-        let asked: Join = postcard::from_bytes(join)
+        let body: Join = postcard::from_bytes(join)
             .map_err(|error| AdmissionError::Refused(format!("it cannot be read: {error}")))?;
-        let node = self.admit_to_log(core, join, asked).await?;
+        let node = self.admit_to_log(core, join, body).await?;
         Failpoint::MemberAdmitted.reached();
         let votes = core.state().members.get(&node).is_some_and(|member| member.votes);
         // It is a member from here on: if something fails now, the same request can be repeated.
@@ -263,14 +263,14 @@ impl Cluster {
         &self,
         core: &crate::Core,
         whole: &[u8],
-        asked: Join,
+        params: Join,
     ) -> Result<NodeId, AdmissionError> {
         let refused = |why: &str| AdmissionError::Refused(why.to_owned());
-        let hash = Secret::from_text(&asked.secret).hash();
+        let hash = Secret::from_text(&params.secret).hash();
         let state = core.state();
         let unknown = "the join token is unknown, used, or not for a member: create a new one with holdfast cluster join-token";
         // A used token is found by the request that used it, so that a repeated request gets the same answer.
-        let used = || match state.requests.get(asked.request)?.principal {
+        let used = || match state.requests.get(params.request)?.principal {
             Actor::Token(token) => Some(token),
             Actor::System | Actor::Node(_) | Actor::Person(_) => None,
         };
@@ -279,7 +279,7 @@ impl Cluster {
             state.tokens.get(id).is_some_and(|token| token.role == Role::MemberJoin && token.hash == hash)
         };
         let join = found.filter(is_for_members).ok_or_else(|| refused(unknown))?;
-        let Join { name, peer, api, votes, request, .. } = asked;
+        let Join { name, peer, api, votes, request, .. } = params;
         let name = name.parse().map_err(|error| refused(&format!("its name, {name:?}: {error}")))?;
         let command = Command::Cluster(ClusterCommand::AdmitMember {
             secret: hash,
@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invitation_is_read_as_it_was_written() {
+    fn invitation_round_trips() {
         let invitation = Invitation { secret: Secret::make(&OsRandom), authority: [0xa5; 32] };
         let read: Invitation = invitation.to_string().parse().expect("as written");
         assert_eq!(
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_asks_with_the_same_request_and_anything_else_with_another() {
+    fn request_id_is_reused_only_for_identical_join() {
         let dir = tempfile::tempdir().expect("a directory");
         let invitation = || Invitation { secret: Secret::make(&OsRandom), authority: [0; 32] };
         let (one, other) = (invitation(), invitation());

@@ -9,7 +9,7 @@ use std::{
 use tokio::time::Instant;
 
 /// The interval at which a server's metrics refresh file sizes.
-const METRICS_FILES_EVERY: DurationMs = DurationMs::from_secs(5);
+const METRICS_FILE_SIZE_INTERVAL: DurationMs = DurationMs::from_secs(5);
 /// Directories of the log; others are counted as `other`.
 pub(crate) const PARTS: [&str; 6] = ["segments", "archive", "snapshots", "aside", "quarantine", "other"];
 /// Maximum depth of directories in a log.
@@ -20,10 +20,10 @@ const DEPTH: usize = 4;
 pub(crate) struct LogSizes(Mutex<Option<(Instant, [u64; PARTS.len()])>>);
 
 impl LogSizes {
-    /// The sizes below a directory, at most [`METRICS_FILES_EVERY`] old. Blocks.
+    /// The sizes below a directory, at most [`METRICS_FILE_SIZE_INTERVAL`] old. Blocks.
     pub(crate) fn of(&self, dir: &Path) -> [u64; PARTS.len()] {
         let mut known = self.0.lock();
-        let every = Duration::from(METRICS_FILES_EVERY);
+        let every = Duration::from(METRICS_FILE_SIZE_INTERVAL);
         if let Some((at, sizes)) = *known
             && at.elapsed() < every
         {

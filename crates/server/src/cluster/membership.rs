@@ -4,7 +4,7 @@
 //! it one change at a time: a member is added as a learner, becomes a voter when it has nearly caught up, and is
 //! removed when the log says so. A change that was interrupted is continued by the next leader.
 
-use super::{Cluster, PEER_REPORT, RpcRequest};
+use super::{Cluster, PEER_HEALTH_REPORT_TIMEOUT, RpcRequest};
 use crate::{
     core::{Answer, Core},
     peer::host_of,
@@ -21,7 +21,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 /// How long a membership change may take before it is checked again.
-const MEMBERS_WAIT: DurationMs = DurationMs::from_secs(10);
+const MEMBERSHIP_CHANGE_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// Maximum time between two passes.
 const TICK: Duration = Duration::from_millis(500);
 /// The reason that is stored in the new epoch when a removed leader hands over.
@@ -217,7 +217,7 @@ fn next_change(
 
 /// Makes one change; returns whether it worked.
 async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
-    let timeout = Duration::from(MEMBERS_WAIT);
+    let timeout = Duration::from(MEMBERSHIP_CHANGE_TIMEOUT);
     let made = async {
         let changed = match change {
             Change::Add(node, member) => log.add_learner(*node, member.clone(), timeout).await.map(drop),
@@ -249,7 +249,7 @@ async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
 /// Sends this member's new address to all members until consensus has it: a leader cannot reach a member at its old
 /// address. Forwards the new addresses of others to the leader.
 async fn announce_address(cluster: &Cluster) {
-    let (own, timeout) = (cluster.node_id(), Duration::from(PEER_REPORT));
+    let (own, timeout) = (cluster.node_id(), Duration::from(PEER_HEALTH_REPORT_TIMEOUT));
     let (status, leader) = (cluster.log().status(), cluster.leader());
     let mut messages = Vec::new();
     for (node, member) in cluster.new_addresses() {
@@ -328,7 +328,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_new_member_reads_along_first_and_votes_when_it_has_nearly_everything() {
+    fn new_member_is_learner_until_nearly_caught_up() {
         let members = log(&[(2, one("m2"))]);
         assert_eq!(change(&members, &status(&[1], &[], &[(1, 9)])), Some(Change::Add(id(2), member("m2"))));
         let far = status(&[1], &[2], &[(1, 5000), (2, 7)]);
@@ -341,7 +341,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn one_that_was_made_a_voter_by_half_is_made_one_wholly() {
+    fn partial_voter_promotion_is_completed() {
         let members = log(&[(2, one("m2")), (3, one("m3"))]);
         let mut half = status(&[1, 2, 3], &[], &[(1, 9), (2, 9), (3, 9)]);
         assert_eq!(change(&members, &half), None);
@@ -350,13 +350,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn one_that_only_reads_never_votes() {
+    fn read_only_member_is_never_promoted() {
         let members = log(&[(2, Declared { votes: false, ..one("m2") })]);
         assert_eq!(change(&members, &status(&[1], &[2], &[(1, 9), (2, 9)])), None);
     }
 
     #[test]
-    fn one_that_was_removed_goes_and_the_founder_can() {
+    fn removed_member_leaves_and_removed_leader_hands_over() {
         let removed = |name| Declared { removed: Some(EventId::new(5)), ..one(name) };
         let three = status(&[1, 2, 3], &[], &[(1, 9), (2, 8), (3, 9)]);
         assert_eq!(change(&log(&[(2, removed("m2"))]), &three), Some(Change::Remove(id(2))));
@@ -366,7 +366,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn of_two_that_were_removed_the_one_that_is_behind_goes_first() {
+    fn lagging_member_is_removed_first() {
         let removed = |name| Declared { removed: Some(EventId::new(5)), ..one(name) };
         let both = log(&[(2, removed("m2")), (3, removed("m3"))]);
         let dead = status(&[1, 2, 3], &[], &[(1, 9), (2, 9), (3, 4)]);
@@ -376,7 +376,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn one_that_moved_is_reached_at_its_new_address() {
+    fn moved_member_is_reached_at_new_address() {
         let two = status(&[1, 2], &[], &[(1, 9), (2, 9)]);
         let moved = BTreeMap::from([(id(2), Member { peer: "other:1".into(), ..member("m2") })]);
         let wanted = Change::Move(id(2), moved[&id(2)].clone());

@@ -60,16 +60,16 @@ use tokio::{net::TcpListener, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The interval at which the commit index is written to disk.
-const COMMIT_NOTE: DurationMs = DurationMs::from_ms(500);
+const COMMIT_INDEX_FLUSH_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// The timeout of a member's health report.
-pub(crate) const PEER_REPORT: DurationMs = DurationMs::from_secs(1);
+pub(crate) const PEER_HEALTH_REPORT_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 /// The largest message between members, or its answer: entries for one member, at least one of which
 /// always fits. More closes the connection.
 pub const PEER_MESSAGE: usize = 2 * holdfast_types::limits::BATCH_BYTES;
 /// The member list counts as current if the leader was heard within this time.
-pub(crate) const PEER_CURRENT: DurationMs = DurationMs::from_secs(3);
+pub(crate) const MEMBER_LIST_TTL: DurationMs = DurationMs::from_secs(3);
 /// The timeout of a confirmed handover.
-pub(crate) const HANDOVER: DurationMs = DurationMs::from_secs(10);
+pub(crate) const LEADER_TRANSFER_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 
 /// This server as a member of its cluster.
 #[derive(Clone)]
@@ -163,7 +163,7 @@ impl Cluster {
     /// The leader, if it is another member and was heard lately.
     pub fn leader(&self) -> Option<Leader> {
         let status = self.0.log.status();
-        status.heard.filter(|heard| *heard < Duration::from(PEER_CURRENT))?;
+        status.heard.filter(|heard| *heard < Duration::from(MEMBER_LIST_TTL))?;
         let node = status.leader.filter(|leader| *leader != status.own)?;
         let member = status.members.get(&node)?.clone();
         Some(Leader { node, member })
@@ -307,7 +307,11 @@ impl Cluster {
     /// Periodically stores the committed index, which offline backups read, until shutdown.
     pub async fn persist_commit_index(self, shutdown: CancellationToken) {
         let mut noted = self.0.log.head().index;
-        while shutdown.run_until_cancelled(tokio::time::sleep(COMMIT_NOTE.into())).await.is_some() {
+        while shutdown
+            .run_until_cancelled(tokio::time::sleep(COMMIT_INDEX_FLUSH_INTERVAL.into()))
+            .await
+            .is_some()
+        {
             let index = self.0.log.head().index;
             if index == noted {
                 continue;
@@ -342,11 +346,11 @@ impl Cluster {
     /// The reports of all members, including this one.
     pub async fn reports(&self) -> BTreeMap<NodeId, Result<MemberReport, TransportError>> {
         let status = self.0.log.status();
-        let asked = status.members.iter().map(|(node, member)| async move {
+        let requests = status.members.iter().map(|(node, member)| async move {
             if *node == status.own {
                 return (*node, Ok(self.report()));
             }
-            let report = self.call(*node, member, &RpcRequest::Report, PEER_REPORT.into());
+            let report = self.call(*node, member, &RpcRequest::Report, PEER_HEALTH_REPORT_TIMEOUT.into());
             // A member that consensus refuses takes no part, even if it is otherwise healthy.
             let (answer, taken) = tokio::join!(report, self.0.log.greet(*node));
             let report = answer.and_then(|reply| match reply {
@@ -360,7 +364,7 @@ impl Cluster {
             });
             (*node, report)
         });
-        futures_util::future::join_all(asked).await.into_iter().collect()
+        futures_util::future::join_all(requests).await.into_iter().collect()
     }
 
     async fn call(

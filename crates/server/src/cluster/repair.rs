@@ -20,7 +20,7 @@ use tokio::{net::TcpListener, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 /// How long another member may take to answer a question about a damaged log.
-const REPAIR_ANSWER: DurationMs = DurationMs::from_secs(10);
+const REPAIR_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// The state that a member reports during a repair.
 const REPAIRING: &str = "repairing";
 
@@ -110,7 +110,7 @@ impl Others for RepairSource {
         question: &Question,
     ) -> BoxFuture<'static, Result<Answer, TransportError>> {
         let message = RpcRequest::Repair(question.clone()).write();
-        let called = self.transport.call(to, member, message, REPAIR_ANSWER.into());
+        let called = self.transport.call(to, member, message, REPAIR_RESPONSE_TIMEOUT.into());
         async move {
             match RpcResponse::read(&called.await?).map_err(TransportError::Lost)? {
                 RpcResponse::Repair(answer) => Ok(answer),

@@ -4,10 +4,10 @@ use super::{
     Cluster,
     rpc_messages::{Forwarded, HttpRequest, HttpResponse, RpcRequest, RpcResponse},
 };
-use super::{HANDOVER, PEER_MESSAGE};
+use super::{LEADER_TRANSFER_TIMEOUT, PEER_MESSAGE};
 use crate::{
     audit::JournalRequest,
-    peer::PEER_JOIN,
+    peer::PEER_JOIN_TIMEOUT,
     peer::{AdmissionError, Membership, RequestHandler},
 };
 use axum::{
@@ -75,11 +75,15 @@ impl Cluster {
             }
             RpcRequest::Repair(question) => self.answer_repair(question).await.map(RpcResponse::Repair),
             RpcRequest::Journal(rpc) => self.answer_journal(rpc).await.map(RpcResponse::Journal),
-            RpcRequest::HandOver { to, why } => match self.log().hand_over(to, &why, HANDOVER.into()).await {
-                Ok(handed) => Ok(RpcResponse::HandedOver { epoch: handed.epoch, gap_ms: in_ms(handed.gap) }),
-                Err(error) if error.is_unknown() => Ok(RpcResponse::Unclear(error.to_string())),
-                Err(error) => Err(error.to_string()),
-            },
+            RpcRequest::HandOver { to, why } => {
+                match self.log().hand_over(to, &why, LEADER_TRANSFER_TIMEOUT.into()).await {
+                    Ok(handed) => {
+                        Ok(RpcResponse::HandedOver { epoch: handed.epoch, gap_ms: in_ms(handed.gap) })
+                    }
+                    Err(error) if error.is_unknown() => Ok(RpcResponse::Unclear(error.to_string())),
+                    Err(error) => Err(error.to_string()),
+                }
+            }
         }
     }
 
@@ -93,7 +97,7 @@ impl Cluster {
             return Err(AdmissionError::Refused(why.to_owned()));
         };
         let rpc = RpcRequest::Admit(join.to_vec());
-        match self.call(leader.node, &leader.member, &rpc, PEER_JOIN.into()).await {
+        match self.call(leader.node, &leader.member, &rpc, PEER_JOIN_TIMEOUT.into()).await {
             Ok(RpcResponse::Admitted(admission)) => Ok(admission.into()),
             Ok(RpcResponse::Unclear(why)) => Err(AdmissionError::Unclear(why)),
             Ok(other) => {
@@ -183,7 +187,7 @@ mod tests {
     use tokio::{runtime::Handle, sync::Notify};
 
     #[tokio::test]
-    async fn whoever_is_stopped_answers_what_is_under_way_and_takes_nothing_more() {
+    async fn shutdown_drains_in_flight_requests_and_rejects_new_ones() {
         let dir = tempfile::tempdir().expect("a directory");
         let (path, runtime) = (dir.path().to_owned(), Handle::current());
         let opened = tokio::task::spawn_blocking(move || Cluster::open(&path, runtime, None)).await;
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_ran_and_cannot_be_told_is_in_doubt_unless_it_only_read() {
+    async fn undeliverable_result_is_in_doubt_unless_read_only() {
         let small = convert_response(Response::new(Body::from("done")), false).await;
         assert!(matches!(small, Ok(RpcResponse::Http(HttpResponse { status: 200, .. }))), "{small:?}");
         let large = || Response::new(Body::from(vec![b'x'; PEER_MESSAGE / 2 + 1]));

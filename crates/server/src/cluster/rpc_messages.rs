@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ask_is_read_as_it_was_written_and_told_from_consensus() {
+    fn request_round_trips_and_differs_from_consensus_message() {
         let ask = HttpRequest {
             method: "POST".into(),
             uri: "/v1/tokens?x=1".into(),

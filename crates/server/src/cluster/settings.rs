@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_read_as_they_were_written() {
+    fn settings_round_trip() {
         let dir = tempfile::tempdir().expect("a directory");
         assert_eq!(Settings::load(dir.path()).expect("nothing there"), None);
         let settings = Settings {
@@ -209,9 +209,9 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_said_with_its_place() {
+    fn invalid_settings_error_names_line_or_field() {
         let dir = tempfile::tempdir().expect("a directory");
-        for (text, told) in [
+        for (text, expected) in [
             ("name = \"a\"\nfailover = \"sometimes\"", "line 2"),
             ("name = \"a\"\nlisen = \"127.0.0.1:1\"", "unknown field `lisen`"),
             ("name = \"a\"\nelection_ms = [100, 110]", "election_ms"),
@@ -220,7 +220,7 @@ mod tests {
         ] {
             std::fs::write(dir.path().join(FILE), text).expect("written");
             let error = Settings::load(dir.path()).expect_err(text).to_string();
-            assert!(error.contains(told), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_stays_down_is_a_partition_unless_the_peer_is_silent() {
+    fn link_down_is_partition_unless_peer_is_silent() {
         let (state, heartbeats, pending) = (enrolled(), Heartbeats::new(START), Pending::default());
         let peer = "b".parse().expect("a name");
         let links = vec![Link { peer, round_trip_us: None, loss_percent: 100, mtu: None, error: None }];

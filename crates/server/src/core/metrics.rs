@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_of_refusals_are_bounded() {
+    fn rejection_kinds_are_bounded() {
         let figures = Metrics::default();
         for nth in 0..CODES + 10 {
             let code = format!("code_{nth}");

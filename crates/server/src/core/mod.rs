@@ -11,7 +11,7 @@
 //! answered *unknown* too. Nothing is retried.
 
 mod alerts;
-mod answer;
+mod command_result;
 mod event_format;
 mod group_commit;
 pub(crate) mod metrics;
@@ -24,11 +24,11 @@ mod time;
 mod views;
 mod watchdog;
 
-pub use answer::{Answer, Guard};
+pub use command_result::{Answer, Guard};
 pub use time::Clocks;
 
 use crate::{encryption::Keyring, heartbeats::Heartbeats};
-use answer::Responder;
+use command_result::Responder;
 use futures_util::{StreamExt, stream::FuturesOrdered};
 use group_commit::GroupCommit;
 use holdfast_domain::{
@@ -38,7 +38,7 @@ use holdfast_domain::{
 };
 use holdfast_log::{AppendError, Authority, Log};
 use holdfast_rt::Failpoint;
-use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, history::Held, limits};
+use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, limits, plan_lineage::Held};
 use metrics::Metrics;
 use parking_lot::{Mutex, RwLock};
 use sequencer::{Decided, Proposal, Sequencer};
@@ -54,7 +54,7 @@ use tokio_util::sync::CancellationToken;
 use views::RecentBatches;
 
 /// Writes wait this long for a hanging disk; then they are refused.
-const DISK_WAIT: DurationMs = DurationMs::from_secs(5);
+const DISK_STALL_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// How long a stopping server waits for writes in flight.
 const WRITER_DRAIN: DurationMs = DurationMs::from_secs(5);
 /// Commands that may wait for the sequencer; one more is answered *unavailable*.
@@ -62,7 +62,7 @@ pub const COMMAND_QUEUE: usize = 4096;
 /// Commands decided into one batch of the log.
 const BATCH_COMMANDS: usize = 512;
 /// How long clocks must run without a jump before the log's time is set back to them.
-pub const CLOCK_STEADY: DurationMs = DurationMs::from_secs(10);
+pub const CLOCK_STABLE_PERIOD: DurationMs = DurationMs::from_secs(10);
 /// How long a read waits for an event it asked for.
 const READ_WAIT: DurationMs = DurationMs::from_secs(10);
 /// Minimum number of events between two snapshots. The interval also grows with the number of remembered requests, so
@@ -206,7 +206,7 @@ impl Core {
 
     /// Submits a proposal and keeps `kept` alive until the log has answered, even if the caller is gone.
     pub async fn propose_with(&self, proposal: Proposal, kept: Option<Guard>) -> Answer {
-        if let Some(why) = self.disk_hangs(DISK_WAIT) {
+        if let Some(why) = self.disk_hangs(DISK_STALL_TIMEOUT) {
             let answer = Answer::Unavailable { storage_full: false, why };
             self.0.metrics.count_answer(&answer);
             return answer;

@@ -10,7 +10,7 @@ use super::{
     sequencer::Proposal,
     watchdog::Watchdog,
 };
-use crate::core::watchdog::PLANNER_HANG;
+use crate::core::watchdog::PLANNER_TIMEOUT;
 use futures_util::future::join_all;
 use holdfast_domain::{
     Actor, Alert, Command, InstanceCommand, State,
@@ -152,7 +152,7 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, news: b
             round = returned;
             looked.insert(id, LastPass { at: env.changed, nodes, wake, in_progress });
             propose(core, steps).await;
-        } else if core.now() >= now.plus(PLANNER_HANG) {
+        } else if core.now() >= now.plus(PLANNER_TIMEOUT) {
             // The heartbeats of this pass are too old for the other environments.
             return;
         }
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reconciler_that_waits_for_an_answer_stops_when_it_is_told_to() {
+    async fn reconciler_stops_on_shutdown_while_awaiting_response() {
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
         let log = Arc::new(holdfast_log::MemoryLog::new());
         let (core, _never_run) = Core::open(log, clock, Arc::new(OsRandom)).expect("a sound log");
@@ -424,7 +424,7 @@ mod tests {
 
     /// Tokio's time advances automatically when idle; the wall clock only when the test advances it.
     #[tokio::test(start_paused = true)]
-    async fn a_scheduled_change_is_published_once_when_its_time_has_come_and_not_before() {
+    async fn scheduled_change_is_published_once_and_not_early() {
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
         let log = Arc::new(holdfast_log::MemoryLog::new());
         let (core, change) = approved(&clock, &log).await;
@@ -448,7 +448,7 @@ mod tests {
 
     /// No server was running when it became due.
     #[tokio::test(start_paused = true)]
-    async fn what_came_due_while_no_server_ran_is_published_by_the_next_one() {
+    async fn change_due_during_downtime_is_published_after_restart() {
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
         let log = Arc::new(holdfast_log::MemoryLog::new());
         let (core, change) = approved(&clock, &log).await;
@@ -466,9 +466,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reconciler_looks_at_everything_in_time_however_much_is_written() {
+    async fn reconciler_runs_full_scan_on_time_under_write_load() {
         let (write, mut applied) = watch::channel(EventId::ZERO);
-        let (_nodes, mut said) = watch::channel(0);
+        let (_nodes, mut heartbeats) = watch::channel(0);
         let mut tick = timer(Duration::from_millis(20));
         tick.tick().await;
         let begun = std::time::Instant::now();
@@ -477,7 +477,7 @@ mod tests {
         loop {
             id = id.next();
             write.send_replace(id);
-            if next_wake(&mut applied, &mut said, &mut tick).await == Some(Wake::Heartbeat) {
+            if next_wake(&mut applied, &mut heartbeats, &mut tick).await == Some(Wake::Heartbeat) {
                 return;
             }
             assert!(begun.elapsed() < Duration::from_secs(10), "it never looks at everything");

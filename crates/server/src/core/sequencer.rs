@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_is_too_large_is_refused_and_leaves_nothing() {
+    fn rejects_oversized_event_without_side_effects() {
         let mut sequencer = Sequencer::new(State::default(), Epoch::new(1));
         let large = begin("x".repeat(EVENT_BYTES));
         let decided = sequencer.decide(&[large, begin("small".into())], Timestamp::from_ms(1), || 7);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_decided_before_a_command_that_is_too_large_stands() {
+    fn oversized_command_does_not_undo_earlier_commands() {
         let mut sequencer = Sequencer::new(State::default(), Epoch::new(1));
         let asks = |command| Proposal { command: Command::Config(command), ..begin(String::new()) };
         let dice = std::cell::Cell::new(0);
@@ -232,12 +232,12 @@ mod tests {
         let namespace = *state.config.namespaces.keys().next().expect("a namespace");
         // Two of the largest values are all that one write may have, and there is no room for so many long keys.
         let edit = |nth: usize| {
-            let size = if nth < 2 { limits::CONFIG_VALUE } else { 0 };
+            let size = if nth < 2 { limits::CONFIG_VALUE_BYTES } else { 0 };
             let value = Value::new(ValueKind::Binary, &vec![0; size], "", &[]).expect("a value");
-            let key = format!("{nth:03}{}", "k".repeat(limits::CONFIG_KEY - 3)).parse().expect("a key");
+            let key = format!("{nth:03}{}", "k".repeat(limits::CONFIG_KEY_BYTES - 3)).parse().expect("a key");
             Edit { key, put: Put::Set(Arc::new(value)), expect: None }
         };
-        let edits = (0..limits::CONFIG_EDITS).map(edit).collect();
+        let edits = (0..limits::CONFIG_KEYS_PER_WRITE_MAX).map(edit).collect();
         let large = asks(ConfigCommand::Write { namespace, edits, note: "".into() });
         let decided = decide(&[create("b"), large, create("c")], 3);
         assert!(matches!(&decided.answers[1], Answer::Refused { code, .. } if code == "too_many"));

@@ -8,7 +8,7 @@
 //! little ahead, until the clocks catch up. If it is far ahead, a clock was wrong when the newest event was written:
 //! the leader corrects the log's time once the clocks agree and run steadily.
 
-use super::{CLOCK_STEADY, Core, StartError, replay};
+use super::{CLOCK_STABLE_PERIOD, Core, StartError, replay};
 use crate::http::layers::forwarding::LEADER_WAIT;
 use holdfast_domain::{Actor, ClusterCommand, Command, Event, Spent};
 use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
@@ -16,7 +16,7 @@ use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
 /// Request ids with evicted verdicts that a time correction lists; the request horizon rejects any others.
-const SPENT: usize = 50_000;
+const EVICTED_REQUEST_IDS_MAX: usize = 50_000;
 /// Interval between checks of the clocks.
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -35,10 +35,10 @@ impl Clocks {
         self.all.time.unwrap_or(self.all.own)
     }
 
-    /// How far the log's time is ahead of the clocks, if by more than [`limits::CLOCK_OFF`]. It is corrected when a
+    /// How far the log's time is ahead of the clocks, if by more than [`limits::CLOCK_SKEW_MAX`]. It is corrected when a
     /// majority agrees.
     pub fn log_ahead(&self) -> Option<DurationMs> {
-        Some(self.log.since(self.all.time?)).filter(|ahead| *ahead > limits::CLOCK_OFF)
+        Some(self.log.since(self.all.time?)).filter(|ahead| *ahead > limits::CLOCK_SKEW_MAX)
     }
 }
 
@@ -71,7 +71,7 @@ impl LogClock {
             self.0 = None;
             return clock;
         }
-        let is_slow = newest.since(clock) <= limits::CLOCK_OFF;
+        let is_slow = newest.since(clock) <= limits::CLOCK_SKEW_MAX;
         line.unwrap_or_else(|| *self.0.insert(Anchor { from: newest, since: now, is_slow })).at(now)
     }
 }
@@ -118,7 +118,7 @@ impl Stability {
     fn update(&mut self, clock: Timestamp, steady: Timestamp) -> DurationMs {
         let (was, since) = *self.0.get_or_insert((clock, steady));
         let expected = was.plus(steady.since(since));
-        if expected.since(clock).max(clock.since(expected)) > limits::CLOCK_OFF {
+        if expected.since(clock).max(clock.since(expected)) > limits::CLOCK_SKEW_MAX {
             self.0 = Some((clock, steady));
         }
         steady.since(self.0.map_or(steady, |(_, since)| since))
@@ -138,7 +138,7 @@ pub(crate) async fn watch(core: Core) {
     loop {
         let clocks = core.clocks();
         log_changes(&clocks, &mut logged);
-        let is_unstable = steady.update(clocks.time(), core.steady()) < CLOCK_STEADY;
+        let is_unstable = steady.update(clocks.time(), core.steady()) < CLOCK_STABLE_PERIOD;
         // Members of a release that does not send its clock cannot read the event either.
         let may = clocks.all.agree && !clocks.all.is_off && !clocks.all.is_mixed && core.0.clock.is_set();
         if clocks.log_ahead().is_some() && may && !is_unstable && core.leads() {
@@ -202,7 +202,7 @@ fn forgotten_requests(core: &Core, mut since: Timestamp) -> Result<Spent, StartE
             return;
         }
         ids.insert(*request);
-        if ids.len() > SPENT {
+        if ids.len() > EVICTED_REQUEST_IDS_MAX {
             let oldest: Option<RequestId> = ids.pop_first();
             since = oldest.map_or(since, |oldest| oldest.time().plus(DurationMs::from_ms(1)));
             ids.retain(|id| id.time() >= since);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn time_is_that_of_the_clocks_and_goes_on_by_itself_while_they_are_behind() {
+    fn time_follows_clocks_and_advances_while_they_lag() {
         let day = 24 * 3600 * 1000;
         assert_eq!(told(&[(0, 0, 0), (5, 5, 0), (6, 3, 0)]), [0, 5, 3], "clocks lead");
         let ahead = [(0, 0, day), (100, 100, day), (200, 200, day + 100), (300, 300, day + 100)];
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_a_little_ahead_waits_for_the_clocks_without_a_step_back() {
+    fn log_slightly_ahead_waits_for_clocks_monotonically() {
         let looks: Vec<_> = (0..6).map(|nth| (nth * 1000, nth * 1000, 2000)).collect();
         assert_eq!(told(&looks), [2000, 2500, 3000, 3500, 4000, 5000]);
         // Writing all the time changes nothing.
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_are_steady_for_as_long_as_they_have_not_jumped() {
+    fn clocks_are_stable_since_their_last_jump() {
         let mut steady = Stability::default();
         let mut check = |clock: u64, passed: u64| steady.update(after(clock), after(passed)).as_ms();
         assert_eq!((check(90_000, 0), check(97_000, 7_000), check(98_100, 8_000)), (0, 7_000, 8_000));

@@ -14,7 +14,7 @@ use std::{
 use tokio::time::{Instant, timeout};
 
 /// A planner that has not returned after this long hangs.
-pub(super) const PLANNER_HANG: DurationMs = DurationMs::from_secs(10);
+pub(super) const PLANNER_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// Hanging runs of one planner. A thread cannot be killed, so no further run starts until one of them ends.
 const PLANNERS_HANGING: usize = 2;
 /// A planner is waited for in steps of this length, so that a pause of the whole process counts as one step.
@@ -78,13 +78,13 @@ impl Watchdog {
             let _run = run;
             planner()
         });
-        for _ in 0..Duration::from(PLANNER_HANG).as_secs() {
+        for _ in 0..Duration::from(PLANNER_TIMEOUT).as_secs() {
             match timeout(STEP, &mut planning).await {
                 Ok(Ok(planned)) => return Ok(planned),
                 Ok(Err(_)) => return Err("panicked".to_owned()),
                 Err(_) => {}
             }
         }
-        Err(format!("hung for {}", PLANNER_HANG))
+        Err(format!("hung for {}", PLANNER_TIMEOUT))
     }
 }

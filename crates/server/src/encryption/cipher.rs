@@ -189,7 +189,7 @@ mod tests {
     use holdfast_rt::SimRandom;
 
     #[test]
-    fn what_is_sealed_opens_at_its_home_and_nowhere_else() {
+    fn ciphertext_decrypts_only_in_its_own_context() {
         let dice = SimRandom::new(1);
         let key = DataKey::fresh(&dice);
         let name: SecretKey = "DATABASE_URL".parse().expect("a name");
@@ -198,7 +198,7 @@ mod tests {
         let home = AssociatedData::Secret { org, env, version: 3, name: &name };
         let sealed = key.seal(&dice, &home, "größer");
         assert_eq!(key.open(&home, &sealed).expect("at home"), "größer");
-        assert_eq!(sealed.as_bytes().len(), "größer".len() + holdfast_domain::SECRET_SEAL);
+        assert_eq!(sealed.as_bytes().len(), "größer".len() + holdfast_domain::SECRET_SEAL_OVERHEAD_BYTES);
         assert_ne!(sealed, key.seal(&dice, &home, "größer"), "each time with another nonce");
         for moved in [
             AssociatedData::Secret { org: OrgId::from_u128(2), env, version: 3, name: &name },
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_key_opens_with_its_master_key_for_its_environment_only() {
+    fn data_key_is_bound_to_master_key_and_environment() {
         let dice = SimRandom::new(2);
         let (one, other) = (MasterKey::new(&[7; 32]), MasterKey::new(&[8; 32]));
         let (env, key) = (Some(EnvId::from_u128(2)), DataKey::fresh(&dice));

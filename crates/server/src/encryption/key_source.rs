@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn keys_come_from_a_file_of_ones_own_or_from_a_command() {
+    async fn loads_keys_from_private_file_or_command() {
         let dir = tempfile::tempdir().expect("a directory");
         let source = Source::of(dir.path());
         let path = dir.path().join(FILE);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_is_made_once_and_never_for_what_another_has_sealed() {
+    async fn key_is_generated_once_and_never_for_existing_ciphertext() {
         let dir = tempfile::tempdir().expect("a directory");
         let (source, dice, mut state) = (Source::of(dir.path()), SimRandom::new(1), State::default());
         state.secrets.own = Some(Wrapped { by: KeyName([1; 8]), key: vec![1].into() });

@@ -32,7 +32,7 @@ use std::{
 };
 
 /// How often a server without a master key checks for it during health checks.
-const MASTER_KEY_LOOK: DurationMs = DurationMs::from_secs(1);
+const MASTER_KEY_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(1);
 
 /// Why something cannot be encrypted or decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -194,7 +194,7 @@ impl Keyring {
         Some(KeyError::OtherKey { wanted, here: keys.names() })
     }
 
-    /// Like [`Keyring::error`], after reading the source again, at most once per [`MASTER_KEY_LOOK`]:
+    /// Like [`Keyring::error`], after reading the source again, at most once per [`MASTER_KEY_CHECK_INTERVAL`]:
     /// another member may have rotated the keys.
     pub(crate) async fn current_error(&self, state: &State) -> Option<KeyError> {
         let closed = self.error(state)?;
@@ -208,7 +208,7 @@ impl Keyring {
 
     fn is_due(&self) -> bool {
         let mut looked = self.last_check.lock();
-        let is_due = looked.is_none_or(|last| last.elapsed() >= Duration::from(MASTER_KEY_LOOK));
+        let is_due = looked.is_none_or(|last| last.elapsed() >= Duration::from(MASTER_KEY_CHECK_INTERVAL));
         if is_due {
             *looked = Some(Instant::now());
         }

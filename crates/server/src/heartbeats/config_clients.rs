@@ -4,7 +4,7 @@
 //! client's name may take it over.
 
 use super::ClockJump;
-use super::{CONFIG_CLIENTS, CONFIG_CLIENTS_OF_ONE};
+use super::{CONFIG_CLIENTS, CONFIG_CLIENTS_PER_CALLER_MAX};
 use holdfast_domain::{
     Actor,
     plan::{ClientReport, ClientReports},
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// A heartbeat expires after this time.
-const CONFIG_CLIENT_FORGOTTEN: DurationMs = DurationMs::from_secs(120);
+const CONFIG_HEARTBEAT_TTL: DurationMs = DurationMs::from_secs(120);
 
 /// The newest heartbeat of every client.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Reported {
 
     /// Drops clients that were silent for too long.
     fn forget(&mut self, now: Timestamp) {
-        let from = now.minus(CONFIG_CLIENT_FORGOTTEN);
+        let from = now.minus(CONFIG_HEARTBEAT_TTL);
         self.fleet.reports.retain(|_, clients| {
             clients.retain(|_, report| report.at >= from);
             !clients.is_empty()
@@ -72,7 +72,7 @@ impl Reported {
     }
 
     fn has_too_many_clients(&self, who: Actor) -> bool {
-        self.by_reporter.get(&who).is_some_and(|count| *count >= CONFIG_CLIENTS_OF_ONE)
+        self.by_reporter.get(&who).is_some_and(|count| *count >= CONFIG_CLIENTS_PER_CALLER_MAX)
     }
 
     /// Removes a client of the largest namespace for one of a smaller namespace, so that one namespace cannot use up
@@ -123,7 +123,7 @@ impl ConfigClients {
         let before = reported.fleet.reports.get(&namespace).and_then(|clients| clients.get(&client));
         let known = before.filter(|before| before.by == report.by).map(|before| before.since);
         if known.is_none() {
-            let is_young = |before: &ClientReport| before.at >= report.at.minus(CONFIG_CLIENT_FORGOTTEN);
+            let is_young = |before: &ClientReport| before.at >= report.at.minus(CONFIG_HEARTBEAT_TTL);
             if before.is_some_and(is_young) && !matches!(report.by, Actor::Node(_)) {
                 return Err(ReportError::OfAnother);
             }
@@ -177,10 +177,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_old_is_forgotten_and_there_is_a_bound() {
+    fn stale_clients_expire_and_count_is_bounded() {
         let clients = ConfigClients::new(Timestamp::ZERO);
-        let late = Timestamp::ZERO.plus(CONFIG_CLIENT_FORGOTTEN);
-        let whose = |nth: usize| (1 + (nth / CONFIG_CLIENTS_OF_ONE) as u128, 1);
+        let late = Timestamp::ZERO.plus(CONFIG_HEARTBEAT_TTL);
+        let whose = |nth: usize| (1 + (nth / CONFIG_CLIENTS_PER_CALLER_MAX) as u128, 1);
         for nth in 0..CONFIG_CLIENTS {
             assert_eq!(say(&clients, whose(nth), nth, Timestamp::ZERO), Ok(()), "{nth}");
         }
@@ -199,19 +199,19 @@ mod tests {
     }
 
     #[test]
-    fn one_token_does_not_speak_for_the_client_of_another_nor_for_everybody() {
+    fn token_cannot_report_for_others_or_exceed_client_quota() {
         let clients = ConfigClients::new(Timestamp::ZERO);
-        let late = Timestamp::ZERO.plus(CONFIG_CLIENT_FORGOTTEN);
+        let late = Timestamp::ZERO.plus(CONFIG_HEARTBEAT_TTL);
         let later = late.plus(holdfast_types::DurationMs::from_ms(1));
         assert_eq!(say(&clients, (1, 1), 0, Timestamp::ZERO), Ok(()));
         assert_eq!(say(&clients, (2, 1), 0, late), Err(ReportError::OfAnother));
         assert_eq!(say(&clients, (2, 2), 0, late), Ok(()), "in another namespace it is another client");
         assert_eq!(say(&clients, (2, 1), 0, later), Ok(()), "whoever is silent for long has no say");
         assert_eq!(say(&clients, (1, 1), 0, later), Err(ReportError::OfAnother));
-        for nth in 2..CONFIG_CLIENTS_OF_ONE {
+        for nth in 2..CONFIG_CLIENTS_PER_CALLER_MAX {
             assert_eq!(say(&clients, (2, 1), nth, later), Ok(()), "{nth}");
         }
-        let more = CONFIG_CLIENTS_OF_ONE;
+        let more = CONFIG_CLIENTS_PER_CALLER_MAX;
         assert_eq!(say(&clients, (2, 1), more, later), Err(ReportError::TooManyOfOne));
         assert_eq!(say(&clients, (1, 1), more, later), Ok(()), "others are heard");
         assert_eq!(say(&clients, (2, 1), 0, later), Ok(()), "what it has named already it speaks for");

@@ -12,17 +12,16 @@ mod tests;
 
 pub use config_clients::{ConfigClients, ReportError};
 
-use crate::resources::ADOPT_NAMED;
+use crate::resources::ADOPT_LISTED_NAMES_MAX;
 use holdfast_domain::{
     State,
     plan::{NodeStatus, Observed, RoleStatus},
     state::{ForeignReason, PlanOrigin},
 };
 use holdfast_types::{
-    DurationMs, EventId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp,
-    history::Held,
-    limits,
+    DurationMs, EventId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
     plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
+    plan_lineage::Held,
     volume::{NodeVolumes, Usage},
 };
 use parking_lot::Mutex;
@@ -37,11 +36,11 @@ const OWN_PORTS: usize = 64;
 /// Clients whose heartbeat a server keeps.
 pub(crate) const CONFIG_CLIENTS: usize = 20_000;
 /// Such clients per token, user or node; a whole fleet may share one token.
-pub(crate) const CONFIG_CLIENTS_OF_ONE: usize = 10_000;
+pub(crate) const CONFIG_CLIENTS_PER_CALLER_MAX: usize = 10_000;
 /// Public addresses of one edge.
 const EDGE_ADDRESSES: usize = 8;
 /// Instances of one node with such lines.
-const NOTED_INSTANCES: usize = 1024;
+const INSTANCES_WITH_NOTES_MAX: usize = 1024;
 /// A leader that has not looked at leases for this long was paused, and could not receive renewals either.
 const LEASE_STALL: DurationMs = DurationMs::from_secs(3);
 
@@ -275,7 +274,7 @@ impl Heartbeats {
             let unnamed = || Held::from(lease.generation);
             if let Some(images) = &lease.images {
                 let mut images = images.clone();
-                images.images.truncate(limits::IMAGES_SHOWN);
+                images.images.truncate(limits::IMAGES_REPORTED_MAX);
                 known.images.insert(node, Arc::new(images));
             }
             let was_noted = known.foreign.contains_key(&(node, lease.role));
@@ -394,13 +393,13 @@ impl Heartbeats {
 fn limit_notes(all: &BTreeMap<InstanceId, Vec<String>>) -> BTreeMap<InstanceId, Vec<String>> {
     let cut = |text: &String| text.chars().take(limits::DETAIL_CHARS).collect();
     let few = |lines: &Vec<String>| lines.iter().take(limits::INSTANCE_NOTES).map(cut).collect();
-    all.iter().take(NOTED_INSTANCES).map(|(id, lines)| (*id, few(lines))).collect()
+    all.iter().take(INSTANCES_WITH_NOTES_MAX).map(|(id, lines)| (*id, few(lines))).collect()
 }
 
 /// Keeps the usage of the node's own volumes and of the first unknown ones, and limits the texts.
 fn limit_volumes(all: &NodeVolumes, node: NodeId, state: &State) -> NodeVolumes {
     let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
-    let unknown = state.volumes.unknown(node, all).take(ADOPT_NAMED);
+    let unknown = state.volumes.unknown(node, all).take(ADOPT_LISTED_NAMES_MAX);
     let own = state.volumes.on_node(node).map(|(id, _)| id).chain(unknown).filter_map(|id| {
         let usage = all.usage.get(&id)?;
         Some((id, Usage { activity: cut(&usage.activity), ..*usage }))

@@ -16,7 +16,7 @@ pub(super) fn renew_in(
     now: Timestamp,
 ) -> Option<DurationMs> {
     let (slot, longest) =
-        (limits::LEASE_SLOT.as_ms(), limits::LEASE_RENEW_MAX.as_ms().min(lease.as_ms() / 2));
+        (limits::LEASE_BATCH_INTERVAL.as_ms(), limits::LEASE_RENEW_MAX.as_ms().min(lease.as_ms() / 2));
     let slots = (LEASE_RENEW_PER_NODE.as_ms() * nodes as u64).min(longest) / slot;
     let interval = Some(slots * slot).filter(|interval| *interval > limits::LEASE_RENEW.as_ms())?;
     // The roles of a node take turns, so the node is heard twice as often as each of them.
@@ -37,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn the_interval_grows_with_the_cluster_and_never_exceeds_half_of_the_lease() {
+    fn interval_scales_with_cluster_up_to_half_the_lease() {
         for (nodes, lease_s, interval_ms) in [
             (200, 10, None),
             (300, 10, Some(3000)),
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_renew_at_once_come_back_in_even_batches_with_their_roles_apart() {
+    fn simultaneous_renewals_are_spread_by_batch_and_role() {
         let next = |role| renew_in(1000, limits::NODE_LEASE, role, NOW).expect("a large cluster").as_ms();
         let mut batches = BTreeMap::<u64, usize>::new();
         roles(1000).for_each(|role| *batches.entry(next(role)).or_default() += 1);

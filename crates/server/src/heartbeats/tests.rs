@@ -52,7 +52,7 @@ fn adopting(upto: u64) -> State {
 }
 
 #[test]
-fn who_was_noted_apart_is_so_no_more_once_it_was_adopted_by_whomever() {
+fn foreign_plan_is_cleared_once_adopted() {
     let mut state = State::default();
     state.apply(&created());
     let before = LogRef { state: &state, identity: IDENTITY };
@@ -81,7 +81,7 @@ fn who_was_noted_apart_is_so_no_more_once_it_was_adopted_by_whomever() {
 }
 
 #[tokio::test]
-async fn only_who_sequences_goes_by_the_strays_that_were_noted_apart() {
+async fn only_leader_acts_on_recorded_foreign_plans() {
     let log = Arc::new(MemoryLog::new());
     let batch = Batch::new(vec![codec::encode(&created()).into()]);
     log.append(EventId::ZERO, batch).await.expect("memory takes it");
@@ -98,7 +98,7 @@ async fn only_who_sequences_goes_by_the_strays_that_were_noted_apart() {
 }
 
 #[test]
-fn whoever_was_heard_is_as_old_whatever_clocks_are_set_to() {
+fn heartbeat_age_ignores_wall_clock_changes() {
     let state = adopting(9);
     let line = LogRef { state: &state, identity: IDENTITY };
     let (clock, observations) = (SimClock::new(START), Heartbeats::new(START));

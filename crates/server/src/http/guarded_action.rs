@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_of_the_log_has_its_kind_in_the_journal() {
+    fn log_rejection_kind_is_journaled() {
         let ended = |code| Finished::refused(refused(code, "why")).ended.map(|(ended, _)| ended);
         assert_eq!(ended(Code::ConfirmationStale), Some(Ended::Refused));
         assert_eq!(ended(Code::TooMany), Some(Ended::Refused));

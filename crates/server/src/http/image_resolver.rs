@@ -16,7 +16,7 @@ use std::{
 };
 
 /// How long an image is assumed to exist after a registry confirmed it.
-const IMAGE_SEEN: DurationMs = DurationMs::from_secs(600);
+const IMAGE_EXISTS_CACHE_TTL: DurationMs = DurationMs::from_secs(600);
 
 /// A query to a registry or an OCI layout.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,12 +44,12 @@ pub(crate) struct ResolvedImages(Mutex<BTreeMap<ImageQuery, Instant>>);
 impl ResolvedImages {
     fn has(&self, query: &ImageQuery) -> bool {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.get(query).is_some_and(|at| at.elapsed() < Duration::from(IMAGE_SEEN))
+        seen.get(query).is_some_and(|at| at.elapsed() < Duration::from(IMAGE_EXISTS_CACHE_TTL))
     }
 
     fn add(&self, query: ImageQuery) {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.retain(|_, at| at.elapsed() < Duration::from(IMAGE_SEEN));
+        seen.retain(|_, at| at.elapsed() < Duration::from(IMAGE_EXISTS_CACHE_TTL));
         if seen.len() < limits::REGISTRY_TOKENS {
             seen.insert(query, Instant::now());
         }

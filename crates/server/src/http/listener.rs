@@ -10,7 +10,7 @@ use tokio::{
 };
 
 /// The interval at which a server checks that its local socket still exists.
-const LOCAL_SOCKET_LOOK: DurationMs = DurationMs::from_secs(2);
+const LOCAL_SOCKET_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(2);
 
 /// A port and its socket, if it has one.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Local {
     }
 
     fn look_after(&mut self) {
-        self.look = Instant::now() + LOCAL_SOCKET_LOOK.into();
+        self.look = Instant::now() + LOCAL_SOCKET_CHECK_INTERVAL.into();
         if self.socket.as_ref().is_some_and(|(socket, _)| socket.is_there()) {
             return;
         }

@@ -11,7 +11,7 @@ use std::{
 use tokio::sync::{mpsc, oneshot};
 
 /// Log requests that one agent may have waiting.
-const ASKS_PER_NODE: usize = 16;
+const AGENT_PENDING_REQUESTS_MAX: usize = 16;
 
 /// Open asks, and connected agents.
 #[derive(Default)]
@@ -54,7 +54,7 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 impl LogRelay {
     /// Directs the asks for a node to a new stream.
     pub(crate) fn attend(&self, node: NodeId) -> LogRequests {
-        let (wish, wishes) = mpsc::channel(ASKS_PER_NODE);
+        let (wish, wishes) = mpsc::channel(AGENT_PENDING_REQUESTS_MAX);
         lock(&self.agents).insert(node, wish);
         LogRequests(wishes)
     }
@@ -113,7 +113,7 @@ impl LogRelay {
         ask: u64,
         node: NodeId,
     ) -> (mpsc::Sender<Bytes>, RemoveOnDrop<'_, Input>) {
-        let (input, pieces) = mpsc::channel(limits::ASK_PIECES);
+        let (input, pieces) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
         lock(&self.inputs).insert(ask, (node, pieces));
         (input, RemoveOnDrop(&self.inputs, ask))
     }

@@ -106,7 +106,7 @@ fn operation(row: &Declared) -> Operation {
         .response("default", problem());
     operation = match row.answer {
         Answer::Nothing => operation.response("204", Response::new("Done.")),
-        says => operation.response("200", answer(says)),
+        response_kind => operation.response("200", answer(response_kind)),
     };
     let places = row.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     for place in places {
@@ -163,9 +163,9 @@ fn problem() -> Response {
         .build()
 }
 
-fn answer(says: Answer) -> Response {
+fn answer(response_kind: Answer) -> Response {
     let answer = ResponseBuilder::new().description("Done.");
-    match says {
+    match response_kind {
         Answer::Json(one) => answer.content("application/json", shape(&one.name())).build(),
         Answer::Either(done, alternative) => {
             let of = |shape: Shape| RefOr::Ref(Ref::from_schema_name(shape.name()));
@@ -222,7 +222,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_path_is_in_the_contract_and_no_other() {
+    fn spec_lists_exactly_the_served_paths() {
         let contract = openapi();
         let described: BTreeSet<&str> = contract.paths.paths.keys().map(String::as_str).collect();
         let mounted: BTreeSet<&str> = routes::ALL.iter().map(|each| each.path).collect();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shape_that_is_named_is_there() {
+    fn every_referenced_schema_is_defined() {
         let json = serde_json::to_value(openapi()).expect("a contract");
         let mut named = BTreeSet::new();
         collect(&json, &mut named);

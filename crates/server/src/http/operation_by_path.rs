@@ -40,14 +40,14 @@ mod tests {
     };
 
     #[test]
-    fn only_what_a_node_does_is_under_node_and_only_nodes_may() {
+    fn node_paths_hold_only_node_operations_and_require_node() {
         for row in routes::ALL {
             assert_eq!(row.access == Node, row.path.starts_with("/v1/node/"), "{}", row.path);
         }
     }
 
     #[test]
-    fn whoever_may_make_webhooks_may_see_what_becomes_of_them() {
+    fn webhook_creators_may_read_deliveries() {
         for path in [routes::WEBHOOKS.path(), routes::WEBHOOK_DELIVERIES.path()] {
             let May(reading) = row("GET", path).expect("an operation").access else { panic!("{path}") };
             assert!(Arrange.roles().iter().all(|role| reading.is_of(*role)), "{path}");
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn no_write_is_open_or_for_those_who_only_read_but_enrolling_logging_in_and_saying_what_one_has() {
+    fn writes_need_write_access_except_enroll_login_and_report() {
         let reads = [Read, ReadLogs, ReadServer, ReadAccess];
         for row in routes::ALL.iter().filter(|row| row.method != "GET") {
             let changes = match row.access {

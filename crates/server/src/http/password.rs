@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The minimum password length, as NIST SP 800-63B (revision 4, 3.1.1.2) requires for a single factor.
-const PASSWORD_SHORTEST: usize = 15;
+const PASSWORD_MIN_CHARS: usize = 15;
 /// Memory of one Argon2id in KiB, with [`ARGON2_PASSES`] and one lane: the first choice for servers of the
 /// OWASP Password Storage Cheat Sheet (19 MiB, 2 passes).
 const ARGON2_KIB: u32 = 19 * 1024;
@@ -22,7 +22,7 @@ const ARGON2_PASSES: u32 = 2;
 /// Passwords hashed at once; one less from devices without an earlier login.
 const PASSWORD_HASHERS: usize = 2;
 /// Passwords queued for hashing, and as many again from known devices; further ones are rejected.
-const PASSWORDS_WAITING: usize = 32;
+const PASSWORD_HASH_QUEUE_MAX: usize = 32;
 
 /// Limits the number of passwords that are hashed and that wait. Known users, by a session, a token or a device, have a
 /// queue and a hasher of their own, which a flood of other logins cannot block.
@@ -52,7 +52,7 @@ impl Default for Hashers {
         Self {
             all: of(PASSWORD_HASHERS),
             strangers: of(PASSWORD_HASHERS - 1),
-            places: [of(PASSWORDS_WAITING), of(PASSWORDS_WAITING)],
+            places: [of(PASSWORD_HASH_QUEUE_MAX), of(PASSWORD_HASH_QUEUE_MAX)],
         }
     }
 }
@@ -61,7 +61,7 @@ impl Hashers {
     /// Fails if the queue is full.
     pub(crate) fn place(&self, lane: Lane) -> Result<QueueSlot> {
         let full = |_| {
-            let detail = format!("{} passwords wait to be looked at", PASSWORDS_WAITING);
+            let detail = format!("{} passwords wait to be looked at", PASSWORD_HASH_QUEUE_MAX);
             refused(Code::Unavailable, detail)
         };
         let place = self.places[lane as usize].clone().try_acquire_owned().map_err(full)?;
@@ -90,7 +90,7 @@ impl QueueSlot {
         let is_known = hash.is_some();
         let (password, hash) = (password.clone(), hash.unwrap_or_else(dummy_hash));
         let fits = self.run(move || {
-            let short = password.reveal().len() <= limits::PASSWORD_LONGEST;
+            let short = password.reveal().len() <= limits::PASSWORD_MAX_BYTES;
             short && fits(password.reveal(), &hash)
         });
         Ok(fits.await? && is_known)
@@ -123,11 +123,11 @@ fn dummy_hash() -> String {
 pub(crate) fn acceptable(password: &Password, name: &str) -> Result<()> {
     let text = password.reveal();
     let chars = text.chars().count();
-    let why = if chars < PASSWORD_SHORTEST {
-        format!("the password has {chars} characters and needs at least {}", PASSWORD_SHORTEST)
-    } else if text.len() > limits::PASSWORD_LONGEST {
-        format!("the password has more than {} bytes", limits::PASSWORD_LONGEST)
-    } else if text.to_lowercase().contains(&name.to_lowercase()) && chars < 2 * PASSWORD_SHORTEST {
+    let why = if chars < PASSWORD_MIN_CHARS {
+        format!("the password has {chars} characters and needs at least {}", PASSWORD_MIN_CHARS)
+    } else if text.len() > limits::PASSWORD_MAX_BYTES {
+        format!("the password has more than {} bytes", limits::PASSWORD_MAX_BYTES)
+    } else if text.to_lowercase().contains(&name.to_lowercase()) && chars < 2 * PASSWORD_MIN_CHARS {
         "the password contains the user's name".to_owned()
     } else {
         return Ok(());
@@ -154,10 +154,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_says_how_it_was_made_and_fits_one_password() {
+    fn hash_encodes_parameters_and_matches_one_password() {
         let hash = hashed("correct horse battery", [7; 16]);
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
-        assert!(hash.len() <= holdfast_domain::PASSWORD_HASH);
+        assert!(hash.len() <= holdfast_domain::PASSWORD_HASH_BYTES);
         assert!(fits("correct horse battery", &hash));
         assert!(!fits("correct horse batterz", &hash));
         assert!(!fits("correct horse battery", "") && !fits("", &dummy_hash()));
@@ -170,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_easily_guessed_is_no_password() {
+    fn rejects_weak_passwords() {
         let fits = |text: &str| acceptable(&Password::new(text), "ann").is_ok();
-        assert!(fits("tables of green rain") && fits(&"a".repeat(limits::PASSWORD_LONGEST)));
+        assert!(fits("tables of green rain") && fits(&"a".repeat(limits::PASSWORD_MAX_BYTES)));
         assert!(!fits("short") && !fits("Ann was here 1234") && !fits(""));
-        assert!(!fits(&"a".repeat(limits::PASSWORD_LONGEST + 1)));
+        assert!(!fits(&"a".repeat(limits::PASSWORD_MAX_BYTES + 1)));
     }
 }

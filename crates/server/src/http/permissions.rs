@@ -6,7 +6,7 @@
 //! An operation requires one [`Permission`], and [`Held::roles`] lists the roles that have it. Everything else is denied.
 //! `docs/access.md` is generated from both; a test keeps it equal.
 //!
-//! `nobody_gives_more_than_they_have`: a role can be assigned or removed only by a role with all of its permissions, see
+//! `cannot_grant_more_than_own_permissions`: a role can be assigned or removed only by a role with all of its permissions, see
 //! [`covers`].
 
 pub(crate) use crate::roles::to_api;
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_roles_are_what_they_are_said_to_be() {
+    fn roles_have_expected_permissions() {
         let has = |role| Permission::ALL.into_iter().filter(|each| each.is_of(role)).collect::<Vec<_>>();
         assert_eq!(has(Role::Owner), Permission::ALL);
         assert_eq!(has(Role::Developer), [Read, ReadLogs, Deploy, Own, Configure, Review]);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gives_more_than_they_have() {
+    fn cannot_grant_more_than_own_permissions() {
         for role in PEOPLE {
             assert!(covers(Role::Owner, role), "{role:?}");
             assert!(covers(role, role), "{role:?}");

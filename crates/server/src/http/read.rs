@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_put_together_are_the_list() {
+    fn concatenated_pages_equal_full_list() {
         let (ascending, descending) = (["a", "b", "c", "d", "e"], ["e", "d", "c", "b", "a"]);
         for limit in 1..7 {
             assert_eq!(walk(Order::Ascending, &descending, limit), ascending);

@@ -46,7 +46,7 @@ const READER_STALL: DurationMs = DurationMs::from_secs(30);
 /// Connections a server holds open at once, if the process may have as many; more wait in the kernel's queue.
 pub const SERVER_CONNECTIONS: usize = 24_576;
 /// File descriptors that a server reserves for its log, its journal and its peers.
-pub const SERVER_FILES: usize = 512;
+pub const SERVER_RESERVED_FDS: usize = 512;
 /// The timeout for reading a request head; also the idle timeout of a connection.
 const REQUEST_HEAD_WAIT: DurationMs = DurationMs::from_secs(30);
 /// The pause after a failed accept, for example without free file descriptors.
@@ -147,8 +147,8 @@ pub async fn serve_with(
 
 /// The most connections, so that the log can always open its next file.
 fn room() -> usize {
-    let files = holdfast_rt::open_files(SERVER_CONNECTIONS + SERVER_FILES);
-    let room = files.saturating_sub(SERVER_FILES).max(files / 2);
+    let files = holdfast_rt::open_files(SERVER_CONNECTIONS + SERVER_RESERVED_FDS);
+    let room = files.saturating_sub(SERVER_RESERVED_FDS).max(files / 2);
     if room < SERVER_CONNECTIONS {
         tracing::info!(connections = room, "this process may open {files} files (ulimit -n)");
     }

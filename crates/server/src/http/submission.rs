@@ -22,10 +22,10 @@ use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// How long a write waits for its verdict before its answer is *unknown*; less than `CLIENT_ANSWER`.
+/// How long a write waits for its verdict before its answer is *unknown*; less than `CLIENT_RESPONSE_TIMEOUT`.
 const VERDICT_WAIT: DurationMs = DurationMs::from_secs(15);
 /// How long a write waits for more schemas to be compiled; less than [`VERDICT_WAIT`].
-const CONFIG_SCHEMAS_WAIT: DurationMs = DurationMs::from_secs(5);
+const CONFIG_SCHEMA_COMPILE_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
 /// A request that leaves a verdict in the log.
 pub(crate) struct Submission {
@@ -138,14 +138,14 @@ impl Submission {
     }
 
     /// Proposes a command. If schemas must be parsed before it can be decided, they are parsed here, for up to
-    /// [`CONFIG_SCHEMAS_WAIT`], and it is proposed again.
+    /// [`CONFIG_SCHEMA_COMPILE_TIMEOUT`], and it is proposed again.
     async fn decide(&self, http: &Http, proposal: Proposal) -> Answer {
         let begun = Instant::now();
         loop {
             // The request stays in flight until the log has answered, even if the client disconnects.
             let answer = http.core.propose_with(proposal.clone(), Some(self.copy.clone())).await;
             let waits = matches!(&answer, Answer::Refused { code, .. } if known(code) == Code::Unavailable);
-            if !waits || begun.elapsed() >= Duration::from(CONFIG_SCHEMAS_WAIT) {
+            if !waits || begun.elapsed() >= Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT) {
                 return answer;
             }
             let (state, proposal, now) = (http.core.state(), proposal.clone(), http.core.now());
@@ -249,7 +249,7 @@ fn no_answer() -> String {
 fn refusal(code: Code, text: String, event: Option<EventId>) -> ApiError {
     let mut problem = Problem::new(code, text).with_outcome(Outcome::NotExecuted);
     problem.hint = hint(code).map(str::to_owned);
-    problem.retry_after_s = (code == Code::RateLimited).then(|| limits::VERDICT_KEPT.as_ms() / 1000);
+    problem.retry_after_s = (code == Code::RateLimited).then(|| limits::VERDICT_RETENTION_MIN.as_ms() / 1000);
     let place = match code {
         Code::InvalidManifest => problem.detail.split_once(": "),
         Code::InvalidSchema => problem.detail.split_once(": at ").and_then(|(_, rest)| rest.split_once(": ")),
@@ -299,7 +299,7 @@ fn hint(code: Code) -> Option<&'static str> {
 fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, begun: Instant) {
     let Proposal { command, actor, judged, .. } = proposal;
     let context = Context { now, actor: *actor, judged: *judged, request: None, cause: None, random: 0 };
-    while begun.elapsed() < Duration::from(CONFIG_SCHEMAS_WAIT)
+    while begun.elapsed() < Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT)
         && holdfast_domain::decide(state, command, &context).is_err_and(|why| why.is_undecided())
     {}
 }
@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_comes_with_what_to_do() {
+    fn disk_full_error_includes_remedy() {
         let full = unavailable(true, "no space".into());
         assert_eq!((full.code, full.outcome), (Code::StorageFull, Outcome::NotExecuted));
         assert!(full.hint.is_some_and(|hint| hint.contains("free space where the server keeps its data")));

@@ -83,7 +83,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
-    async fn a_peer_that_reads_nothing_is_given_up() {
+    async fn write_times_out_when_peer_stops_reading() {
         let (near, _far) = tokio::io::duplex(4);
         let mut patient = WriteTimeout::new(near, Duration::from_millis(20));
         let error = patient.write_all(&[7; 20]).await.expect_err("nobody takes it");
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_piece_that_is_taken_begins_the_wait_anew() {
+    async fn write_progress_resets_timeout() {
         let (near, mut far) = tokio::io::duplex(4);
         let mut patient = WriteTimeout::new(near, Duration::from_secs(3600));
         let writing = patient.write_all(&[7; 8]);

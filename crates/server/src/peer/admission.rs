@@ -4,7 +4,7 @@
 //! and a certificate issued by it.
 
 use super::{
-    PEER_PIECE,
+    PEER_CHUNK_BYTES,
     ca::JUDGED,
     connection::text,
     frame::{Frame, Kind, Reader, write_one},
@@ -30,7 +30,7 @@ use tokio_rustls::TlsConnector;
 /// How long reaching another member may take: connection, TLS and greeting together.
 pub(super) const PEER_CONNECT: DurationMs = DurationMs::from_secs(2);
 /// The timeout for a connecting peer to authenticate; also the time it gets to read a refusal.
-pub(super) const PEER_GREETING: DurationMs = DurationMs::from_secs(5);
+pub(super) const PEER_HANDSHAKE_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
 /// Sends the request to this address and returns the answer.
 ///
@@ -49,10 +49,11 @@ pub async fn ask_to_join(
         .map_err(|_| unreachable(format!("no connection within {}", PEER_CONNECT)))?
         .map_err(|error| unreachable(error.to_string()))?;
     let name = ServerName::try_from("member").expect("letters");
-    let greeted = timeout(PEER_GREETING.into(), TlsConnector::from(config(authority)).connect(name, stream));
+    let greeted =
+        timeout(PEER_HANDSHAKE_TIMEOUT.into(), TlsConnector::from(config(authority)).connect(name, stream));
     let mut stream = greeted
         .await
-        .map_err(|_| unreachable(format!("no greeting within {}", PEER_GREETING)))?
+        .map_err(|_| unreachable(format!("no greeting within {}", PEER_HANDSHAKE_TIMEOUT)))?
         .map_err(|error| {
             TransportError::Refused(format!(
                 "{address} does not belong to the cluster of the join token: {error}"
@@ -63,7 +64,7 @@ pub async fn ask_to_join(
         .await
         .map_err(|error| lost(error.to_string()))?;
     // Certificates, keys and the list of members fit into one frame.
-    match Reader::new(PEER_PIECE).read(&mut stream).await {
+    match Reader::new(PEER_CHUNK_BYTES).read(&mut stream).await {
         Ok(Frame { kind: Kind::Admitted, bytes, .. }) => Ok(bytes),
         Ok(Frame { kind: Kind::Parting, bytes, .. }) => Err(TransportError::Refused(text(&bytes))),
         Ok(Frame { kind: Kind::Unclear, bytes, .. }) => Err(TransportError::Lost(text(&bytes))),

@@ -9,7 +9,7 @@
 //! clients that know the fingerprint.
 
 use super::{
-    API_CERTIFICATE_LIFE,
+    API_CERTIFICATE_TTL,
     ca::{Authority, CaError, Identity},
 };
 use holdfast_rt::Clock;
@@ -19,9 +19,9 @@ use rustls::ServerConfig;
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::Path, sync::Arc};
 
 /// How far behind a member's clock may be when a certificate is made for it.
-pub(super) const PEER_CLOCK_BEHIND: DurationMs = DurationMs::from_secs(24 * 3600);
+pub(super) const PEER_CERT_CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(24 * 3600);
 /// A certificate is renewed when this much of its lifetime remains.
-const API_CERTIFICATE_LEFT: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
+const API_CERTIFICATE_RENEW_WINDOW: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
 /// Addresses of a machine for which certificates are kept.
 const API_CERTIFICATES: usize = 32;
 
@@ -59,8 +59,8 @@ struct Issued {
 impl Issued {
     /// A clock that was set back to before its start invalidates it too.
     fn is_valid(&self, now: Timestamp) -> bool {
-        let last = API_CERTIFICATE_LIFE.as_ms() - API_CERTIFICATE_LEFT.as_ms();
-        now.as_ms().saturating_add(PEER_CLOCK_BEHIND.as_ms()) > self.at.as_ms()
+        let last = API_CERTIFICATE_TTL.as_ms() - API_CERTIFICATE_RENEW_WINDOW.as_ms();
+        now.as_ms().saturating_add(PEER_CERT_CLOCK_SKEW_MAX.as_ms()) > self.at.as_ms()
             && now.since(self.at).as_ms() < last
     }
 }
@@ -154,13 +154,13 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 
     #[test]
-    fn hosts_are_found_in_addresses_and_urls() {
+    fn extracts_hosts_from_addresses_and_urls() {
         let found = hosts(["one.example:7071", "https://[fd00::1]:7070/x", "https://10.0.0.5", "", "ö:1"]);
         assert_eq!(found, ["localhost", "one.example", "fd00::1", "10.0.0.5"]);
     }
 
     #[test]
-    fn another_is_made_for_each_address_and_long_before_it_ends() {
+    fn certificate_is_reissued_per_address_and_before_expiry() {
         let clock = Arc::new(SimClock::new(NOW));
         let authority = Authority::make("ours", NOW).expect("an authority");
         let shown = ApiCertificates::issued(authority, hosts(["one.example:7071"]), clock.clone());
@@ -168,7 +168,7 @@ mod tests {
         let first = to("10.0.0.5");
         assert!(Arc::ptr_eq(&first, &to("10.0.0.5")), "it is made once");
         assert!(!Arc::ptr_eq(&first, &to("10.0.0.6")));
-        let (life, left) = (API_CERTIFICATE_LIFE.as_ms(), API_CERTIFICATE_LEFT.as_ms());
+        let (life, left) = (API_CERTIFICATE_TTL.as_ms(), API_CERTIFICATE_RENEW_WINDOW.as_ms());
         clock.advance(DurationMs::from_ms(life - left - 1));
         assert!(Arc::ptr_eq(&first, &to("10.0.0.5")));
         clock.advance(DurationMs::from_ms(1));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_ever_new_addresses_keeps_few() {
+    fn changing_addresses_keep_bounded_set() {
         let authority = Authority::make("ours", NOW).expect("an authority");
         let shown = ApiCertificates::issued(authority, Vec::new(), Arc::new(SimClock::new(NOW)));
         for nth in 0..=API_CERTIFICATES {

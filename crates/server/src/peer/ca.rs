@@ -12,8 +12,8 @@
 //! that is checked for each connection. Their start date is ignored too: members with wrong clocks must reach each
 //! other to find out which clock is wrong. Certificates for clients do expire: [`super::ApiCertificates`].
 
-use super::API_CERTIFICATE_LIFE;
-use crate::peer::api_certificates::PEER_CLOCK_BEHIND;
+use super::API_CERTIFICATE_TTL;
+use crate::peer::api_certificates::PEER_CERT_CLOCK_SKEW_MAX;
 use holdfast_rt::{Disk, DiskError, Operation, RealDisk};
 use holdfast_types::{NodeId, Timestamp};
 use rcgen::{
@@ -215,14 +215,14 @@ impl Authority {
     }
 
     /// Issues the certificate of the API for these addresses and host names. It expires after
-    /// [`API_CERTIFICATE_LIFE`] and is not valid for members.
+    /// [`API_CERTIFICATE_TTL`] and is not valid for members.
     ///
     /// # Errors
     /// No randomness is available, or a name is invalid.
     pub fn issue_for(&self, names: Vec<String>, now: Timestamp) -> Result<ServerConfig, CaError> {
         let mut params = named(names)?;
         valid(&mut params, now);
-        let life = Duration::from_millis(now.plus(API_CERTIFICATE_LIFE).as_ms());
+        let life = Duration::from_millis(now.plus(API_CERTIFICATE_TTL).as_ms());
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + life;
         params.distinguished_name.push(DnType::CommonName, "Holdfast API");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -261,7 +261,7 @@ fn authority_params(cluster: &str, now: Timestamp) -> CertificateParams {
 
 /// Valid from a while ago, because clocks differ, and without an expiration date as in RFC 5280, 4.1.2.5.
 fn valid(params: &mut CertificateParams, now: Timestamp) {
-    let since = Duration::from_millis(now.minus(PEER_CLOCK_BEHIND).as_ms());
+    let since = Duration::from_millis(now.minus(PEER_CERT_CLOCK_SKEW_MAX).as_ms());
     params.not_before = rcgen::date_time_ymd(1970, 1, 1) + since;
     params.not_after = rcgen::date_time_ymd(9999, 12, 31);
 }

@@ -7,7 +7,7 @@
 //!      └── after a wait ─┴──────────────────────────┴─────┘ broke: what waits fails
 //! ```
 
-use super::{PEER_HELLO, PEER_REQUESTS};
+use super::{PEER_HELLO_BYTES, PEER_REQUESTS};
 use super::{
     ca::{Tls, server_name},
     frame::{Frame, FrameError, Kind, Outbox, Queue, Reader, SendState, outbox, write, write_one},
@@ -148,7 +148,7 @@ impl PeerConnection {
         let greeting = Handshake { cluster, node, mode };
         let greeted = write_one(&mut stream, &Frame::new(0, Kind::Hello, greeting.encode())).await;
         // A peer that refuses may close the connection before it reads; its reason can still be read.
-        let received = Reader::new(PEER_HELLO).read(&mut stream).await;
+        let received = Reader::new(PEER_HELLO_BYTES).read(&mut stream).await;
         match received {
             Ok(Frame { kind: Kind::Welcome, .. }) => {
                 greeted.map(|()| stream).map_err(|error| unreachable(&error))
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_never_sent_is_told_from_what_may_have_been_heard() {
+    async fn distinguishes_unsent_from_possibly_delivered() {
         let (near, mut far) = duplex(4096);
         let (outbox, queue) = outbox();
         let waiting = PendingRequests::default();
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_rests_says_once_that_it_cannot_be_reached() {
+    fn connection_in_backoff_reports_unreachable_once() {
         let result = |error: TransportError| {
             let mut pause = RetryPause::default();
             pause.begin(without_prefix(&error));
@@ -425,27 +425,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_still_stands_in_the_queue_was_never_sent() {
+    async fn queued_requests_count_as_unsent() {
         let (outbox, _nobody_writes) = outbox();
         let waiting = PendingRequests::default();
-        let (last_request, told) = ask(b"left");
+        let (last_request, reply) = ask(b"left");
         waiting.add(&outbox, last_request);
         waiting.fail("broke");
-        assert_eq!(told.await.expect("told"), Err(TransportError::Unreachable("broke".into())));
+        assert_eq!(reply.await.expect("told"), Err(TransportError::Unreachable("broke".into())));
     }
 
     #[tokio::test]
-    async fn places_of_those_who_left_are_free_again() {
+    async fn cancelled_requests_free_their_slots() {
         let (outbox, _nobody_writes) = outbox();
         let waiting = PendingRequests::default();
         for _ in 0..PEER_REQUESTS {
-            let (asked, left) = ask(b"impatient");
-            waiting.add(&outbox, asked);
+            let (request, left) = ask(b"impatient");
+            waiting.add(&outbox, request);
             drop(left);
         }
-        let (asked, mut told) = ask(b"patient");
-        waiting.add(&outbox, asked);
+        let (request, mut reply) = ask(b"patient");
+        waiting.add(&outbox, request);
         assert_eq!(waiting.0.lock().open.len(), 0, "the queue itself is full");
-        assert!(matches!(told.try_recv().expect("told"), Err(TransportError::Unreachable(_))));
+        assert!(matches!(reply.try_recv().expect("told"), Err(TransportError::Unreachable(_))));
     }
 }

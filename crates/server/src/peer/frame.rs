@@ -4,11 +4,11 @@
 //!   u32 length │ u64 id │ u8 kind │ length bytes        all numbers little endian
 //! ```
 //!
-//! A message longer than [`PEER_PIECE`] is split into frames; all but the last have [`MORE`] set in their
+//! A message longer than [`PEER_CHUNK_BYTES`] is split into frames; all but the last have [`MORE`] set in their
 //! kind. One long message is sent at a time, with short ones between its pieces, so that neither has to wait. The
 //! frame has no version: the handshake has one, and errors are plain text, which every version can read.
 
-use super::{PEER_PIECE, PEER_REQUESTS};
+use super::{PEER_CHUNK_BYTES, PEER_REQUESTS};
 use bytes::{Bytes, BytesMut};
 use holdfast_types::DurationMs;
 use std::{
@@ -26,7 +26,7 @@ use tokio::{
 };
 
 /// A connection between members on which nothing came or could be sent for this long is lost.
-const PEER_SILENCE: DurationMs = DurationMs::from_secs(5);
+const PEER_IO_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// Bytes of length, id and kind.
 const HEADER: usize = 13;
 /// Set in the kind of every piece of a message but the last.
@@ -116,7 +116,7 @@ pub(super) enum FrameError {
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
     /// Nothing was received for too long.
-    #[error("no data for {}", PEER_SILENCE)]
+    #[error("no data for {}", PEER_IO_TIMEOUT)]
     Silent,
     /// A frame is too long.
     #[error("frame too large: {length} bytes (maximum {most})")]
@@ -164,7 +164,7 @@ impl Reader {
         let (length, rest) = header.split_first_chunk::<4>().expect("a header is longer");
         let (id, rest) = rest.split_first_chunk::<8>().expect("a header is longer");
         let (length, id, code) = (u32::from_le_bytes(*length) as usize, u64::from_le_bytes(*id), rest[0]);
-        let most = PEER_PIECE.min(self.max_bytes);
+        let most = PEER_CHUNK_BYTES.min(self.max_bytes);
         if length > most {
             return Err(FrameError::TooLong { length, most });
         }
@@ -194,7 +194,7 @@ impl Reader {
 }
 
 async fn read_exact(from: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> Result<(), FrameError> {
-    let read = timeout(PEER_SILENCE.into(), from.read_exact(buffer)).await;
+    let read = timeout(PEER_IO_TIMEOUT.into(), from.read_exact(buffer)).await;
     read.map_err(|_| FrameError::Silent)?.map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => {
             FrameError::Broken(io::Error::new(error.kind(), "the other side closed it"))
@@ -227,7 +227,7 @@ pub(super) fn outbox() -> (Outbox, Queue) {
 
 impl Outbox {
     fn lane(&self, frame: &Frame) -> &mpsc::Sender<Frame> {
-        if frame.bytes.len() > PEER_PIECE { &self.long } else { &self.short }
+        if frame.bytes.len() > PEER_CHUNK_BYTES { &self.long } else { &self.short }
     }
 
     /// Queues a message. Returns false if the queue is full or the connection has ended.
@@ -265,7 +265,7 @@ pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> 
             long = queue.long.try_recv().ok().and_then(begin);
         }
         if let Some(frame) = &mut long {
-            let part = frame.bytes.split_to(frame.bytes.len().min(PEER_PIECE));
+            let part = frame.bytes.split_to(frame.bytes.len().min(PEER_CHUNK_BYTES));
             let more = if frame.bytes.is_empty() { 0 } else { MORE };
             write_piece(&mut to, &mut scratch, frame, &part, more).await?;
             if more == 0 {
@@ -307,7 +307,7 @@ pub(super) async fn write_one(to: &mut (impl AsyncWrite + Unpin), frame: &Frame)
 }
 
 async fn with_timeout(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-    let silence: Duration = PEER_SILENCE.into();
+    let silence: Duration = PEER_IO_TIMEOUT.into();
     let late = || io::Error::new(io::ErrorKind::TimedOut, "the other side reads nothing");
     timeout(silence, write).await.unwrap_or_else(|_| Err(late()))
 }
@@ -323,10 +323,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_of_every_length_arrive_as_they_were() {
+    async fn messages_of_any_length_round_trip() {
         let (near, mut far) = duplex(4096);
         let (outbox, queue) = outbox();
-        let piece = PEER_PIECE;
+        let piece = PEER_CHUNK_BYTES;
         let lengths = [0, 1, piece - 1, piece, piece + 1, 2 * piece, 10 * piece + 7];
         for (id, length) in (1..).zip(lengths) {
             assert!(outbox.try_send(Frame::new(id, Kind::Request, vec![id as u8; length])));
@@ -360,14 +360,14 @@ mod tests {
         assert!(reader.read_piece(start, &mut far).await.expect("a piece").is_none());
         assert_eq!(reader.read(&mut far).await.expect("a message").id, 2);
         let received = reader.unfinished.as_ref().map(|(_, _, bytes)| bytes.len());
-        assert!(received.expect("the long one") <= 2 * PEER_PIECE, "of {}", PEER_MESSAGE);
+        assert!(received.expect("the long one") <= 2 * PEER_CHUNK_BYTES, "of {}", PEER_MESSAGE);
         drop(outbox);
         assert_eq!(reader.read(&mut far).await.expect("a message").bytes.len(), PEER_MESSAGE);
         writing.await.expect("no panic").expect("written");
     }
 
     #[tokio::test]
-    async fn a_length_is_refused_before_there_is_memory_for_it() {
+    async fn rejects_oversized_length_before_allocating() {
         let mut reader = Reader::new(PEER_MESSAGE);
         for kind in [Kind::Request as u8, Kind::Request as u8 | MORE] {
             let header = header(u32::MAX, 7, kind);
@@ -379,8 +379,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_cannot_grow_past_the_limit_piece_by_piece() {
-        let piece = PEER_PIECE;
+    async fn fragmented_message_cannot_exceed_limit() {
+        let piece = PEER_CHUNK_BYTES;
         let mut reader = Reader::new(3 * piece);
         let frame = [header(piece as u32, 7, Kind::Request as u8 | MORE), vec![0; piece]].concat();
         let stream = frame.repeat(4);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_no_member_sends_is_refused() {
+    async fn rejects_malformed_frames() {
         let more = Kind::Request as u8 | MORE;
         let mixed = [header(1, 1, more), vec![0], header(1, 2, more), vec![0]].concat();
         let read = Reader::new(100).read(&mut mixed.as_slice()).await;
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_waits_for_is_not_sent() {
+    async fn cancelled_message_is_not_sent() {
         let (near, mut far) = duplex(4096);
         let (outbox, queue) = outbox();
         let forgotten = Arc::new(SendState::default());

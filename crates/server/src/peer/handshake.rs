@@ -43,14 +43,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greeting_is_read_as_it_was_written() {
+    fn greeting_round_trips() {
         let greeting =
             Handshake { cluster: "one".into(), node: NodeId::from_u128(7), mode: "automatic".into() };
         assert_eq!(Handshake::decode(&greeting.encode()), Ok(greeting));
     }
 
     #[test]
-    fn another_version_is_told_from_nonsense() {
+    fn distinguishes_version_mismatch_from_garbage() {
         let why = Handshake::decode(&[9, 255, 255]).expect_err("version 9");
         assert!(why.contains("protocol version 9"), "{why}");
         assert!(Handshake::decode(&[]).is_err());

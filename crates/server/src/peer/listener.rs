@@ -7,14 +7,15 @@
 //!                an alert                  the reason               requests, answered as they end
 //! ```
 
-use super::{PEER_HELLO, PEER_JOIN, PEER_REQUESTS};
+use super::{PEER_HELLO_BYTES, PEER_JOIN_TIMEOUT, PEER_REQUESTS};
 use super::{
     ca::{Tls, names},
     frame::{Frame, FrameError, Kind, Outbox, Reader, outbox, write, write_one},
     handshake::Handshake,
 };
 use crate::{
-    cluster::PEER_CURRENT, cluster::PEER_MESSAGE, peer::admission::PEER_GREETING, peer::connection::PEER_PING,
+    cluster::MEMBER_LIST_TTL, cluster::PEER_MESSAGE, peer::admission::PEER_HANDSHAKE_TIMEOUT,
+    peer::connection::PEER_PING,
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -101,7 +102,7 @@ impl RequestHandler for ClusterLog {
 
     fn membership(&self) -> Membership {
         let status = self.status();
-        let is_current = |silent: Duration| silent < Duration::from(PEER_CURRENT);
+        let is_current = |silent: Duration| silent < Duration::from(MEMBER_LIST_TTL);
         let alone = status.voters.iter().eq([&status.own]);
         let leads = status.state == "leader" && (alone || status.quorum_silent.is_some_and(is_current));
         Membership {
@@ -191,7 +192,7 @@ impl Contacts {
             .lock()
             .last_requests
             .get(&peer)
-            .is_some_and(|at| at.elapsed() < Duration::from(PEER_CURRENT))
+            .is_some_and(|at| at.elapsed() < Duration::from(MEMBER_LIST_TTL))
     }
 
     fn record_refusal(&self, from: SocketAddr, why: &str) {
@@ -273,7 +274,7 @@ impl PeerServer {
     async fn handle(self, stream: TcpStream, from: SocketAddr, _room: OwnedSemaphorePermit) {
         // Short responses must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
-        let greeting: Duration = PEER_GREETING.into();
+        let greeting: Duration = PEER_HANDSHAKE_TIMEOUT.into();
         let accept = TlsAcceptor::from(Arc::clone(&self.tls.server)).accept(stream).into_fallible();
         let mut stream = match timeout(greeting, accept).await {
             Ok(Ok(stream)) => stream,
@@ -287,7 +288,7 @@ impl PeerServer {
             }
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
         };
-        let mut reader = Reader::new(PEER_HELLO);
+        let mut reader = Reader::new(PEER_HELLO_BYTES);
         let peer = match timeout(greeting, reader.read(&mut stream)).await {
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
             Ok(Err(error)) => Err(error.to_string()),
@@ -313,11 +314,12 @@ impl PeerServer {
 
     /// Answers a join request, which needs no certificate.
     async fn admit(self, join: Frame, from: SocketAddr, mut stream: TlsStream<TcpStream>) {
-        let result = match timeout(PEER_JOIN.into(), self.log.admit(join.bytes)).await {
+        let result = match timeout(PEER_JOIN_TIMEOUT.into(), self.log.admit(join.bytes)).await {
             Ok(result) => result,
-            Err(_) => {
-                Err(AdmissionError::Unclear(format!("the cluster did not answer within {}", PEER_JOIN)))
-            }
+            Err(_) => Err(AdmissionError::Unclear(format!(
+                "the cluster did not answer within {}",
+                PEER_JOIN_TIMEOUT
+            ))),
         };
         let answer = match result {
             Ok(admission) => Frame::new(0, Kind::Admitted, admission),
@@ -472,7 +474,7 @@ async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         while stream.read(&mut unread).await? > 0 {}
         std::io::Result::Ok(())
     };
-    let _best_effort = timeout(PEER_GREETING.into(), close).await;
+    let _best_effort = timeout(PEER_HANDSHAKE_TIMEOUT.into(), close).await;
 }
 
 #[cfg(test)]
@@ -484,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_is_sure_excludes_anybody() {
+    fn excludes_peer_only_with_current_membership() {
         let members = BTreeSet::from([id(1), id(2)]);
         let follower =
             Membership { own: Some(id(2)), leader: Some(id(1)), members: members.clone(), leads: false };

@@ -34,13 +34,13 @@ pub use ca::{Authority, CaError, Identity, Tls};
 pub use listener::{AdmissionError, Contact, Contacts, Membership, Refusal, RequestHandler, serve};
 pub use transport::{Health, PeerTransport};
 
-/// The timeout for admitting a joining member; less than `PEER_SILENCE`.
-pub(crate) const PEER_JOIN: DurationMs = DurationMs::from_secs(4);
+/// The timeout for admitting a joining member; less than `PEER_IO_TIMEOUT`.
+pub(crate) const PEER_JOIN_TIMEOUT: DurationMs = DurationMs::from_secs(4);
 /// Larger peer messages are split into pieces of this size, interleaved with small messages.
-pub const PEER_PIECE: usize = 64 << 10;
+pub const PEER_CHUNK_BYTES: usize = 64 << 10;
 /// The first message on a connection between members, before they are authenticated.
-pub const PEER_HELLO: usize = 4 << 10;
+pub const PEER_HELLO_BYTES: usize = 4 << 10;
 /// Messages to one member that wait for an answer; one more is not sent.
 pub const PEER_REQUESTS: usize = 128;
 /// The lifetime of the API's certificates.
-pub const API_CERTIFICATE_LIFE: DurationMs = DurationMs::from_secs(90 * 24 * 3600);
+pub const API_CERTIFICATE_TTL: DurationMs = DurationMs::from_secs(90 * 24 * 3600);

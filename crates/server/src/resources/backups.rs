@@ -54,7 +54,7 @@ pub(crate) async fn ask(State(http): State<Http>) -> Result<Versioned<BackupAske
         return Err(problem.with_hint(hint).into());
     };
     let (event, at) = (http.core.head().event, http.core.now());
-    let asked = BackupAsked { outcome: Outcome::Executed, event, at };
+    let receipt = BackupAsked { outcome: Outcome::Executed, event, at };
     backups.request();
-    Ok(Versioned::new(asked.event, asked))
+    Ok(Versioned::new(receipt.event, receipt))
 }

@@ -163,15 +163,17 @@ pub(crate) async fn of_node(
 ) -> Result<Response> {
     let (node, state) = (caller.node()?, http.core.state());
     check_role(&state, node, NodeRole::Edge)?;
-    let asked: BTreeSet<&str> = query.fingerprints.split_terminator(',').collect();
-    if asked.len() > limits::CERTIFICATES_FETCHED {
-        let why = format!("at most {} certificates can be fetched at once", limits::CERTIFICATES_FETCHED);
+    let requested: BTreeSet<&str> = query.fingerprints.split_terminator(',').collect();
+    if requested.len() > limits::CERTIFICATE_FETCH_BATCH_MAX {
+        let why =
+            format!("at most {} certificates can be fetched at once", limits::CERTIFICATE_FETCH_BATCH_MAX);
         return Err(refused(Code::InvalidRequest, why));
     }
     // The plan of a disabled node is empty.
     let has_plan = state.nodes.get(&node).is_some_and(|found| found.state != NodeState::Disabled);
     let planned = state.served().map(|(org, _, found)| (found.facts().fingerprint.as_str(), (org, found)));
-    let planned: BTreeMap<_, _> = planned.filter(|(print, _)| has_plan && asked.contains(print)).collect();
+    let planned: BTreeMap<_, _> =
+        planned.filter(|(print, _)| has_plan && requested.contains(print)).collect();
     let opened = async {
         let mut certificates = Vec::new();
         for (org, found) in planned.values() {
@@ -181,7 +183,7 @@ pub(crate) async fn of_node(
     };
     let opened = opened.await;
     // This server may be behind the plan of the edge, or lack the master key.
-    if (opened.is_err() || planned.len() < asked.len())
+    if (opened.is_err() || planned.len() < requested.len())
         && !http.core.leads()
         && let Some(answer) = forwarding::instead(&http, &request).await
     {

@@ -19,7 +19,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 /// Bytes of a value that an event is shown with; of a longer one only the size is.
-const EVENT_VALUE: usize = 256;
+const EVENT_SHOWN_VALUE_BYTES: usize = 256;
 
 /// `GET /v1/events`
 pub(crate) async fn events(
@@ -324,7 +324,7 @@ fn shorten(edit: &mut serde_json::Value) {
         return;
     }
     let text = bytes.as_object().and_then(|held| held.values().next()?.as_str());
-    if let Some(size) = text.map(str::len).filter(|size| *size > EVENT_VALUE) {
+    if let Some(size) = text.map(str::len).filter(|size| *size > EVENT_SHOWN_VALUE_BYTES) {
         *bytes = serde_json::json!({ "size": size });
     }
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Instances that the explanation of an act lists one by one; the rest is counted.
-pub(super) const ACT_ROWS: usize = 64;
+pub(super) const ACTION_LISTED_INSTANCES_MAX: usize = 64;
 
 /// `GET …/instances`
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<InstanceRow>> {
@@ -82,8 +82,8 @@ pub(crate) fn facts<'a>(
         })
     };
     let mut rows: Vec<Value> = found.map(row).collect();
-    let more = rows.len().saturating_sub(ACT_ROWS);
-    rows.truncate(ACT_ROWS);
+    let more = rows.len().saturating_sub(ACTION_LISTED_INSTANCES_MAX);
+    rows.truncate(ACTION_LISTED_INSTANCES_MAX);
     if more > 0 {
         rows.push(json!({ "instance": format!("and {more} more") }));
     }

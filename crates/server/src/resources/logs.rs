@@ -35,9 +35,9 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// The list of logs that one node answers with.
-const LOG_LIST: ByteSize = ByteSize::from_mib(4);
+const LOG_LIST_BYTES: ByteSize = ByteSize::from_mib(4);
 /// How long a reader of a log waits for the instance's agent to answer.
-pub(super) const ASK_WAIT: DurationMs = DurationMs::from_secs(10);
+pub(super) const AGENT_REQUEST_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// The default number of lines that are sent first.
 const TAIL: u32 = 100;
 
@@ -94,13 +94,13 @@ async fn put(
     wish: LogsAsk,
 ) -> std::result::Result<mpsc::Receiver<Bytes>, NoAnswer> {
     let (begun, begins) = oneshot::channel();
-    let (pieces, read) = mpsc::channel(limits::ASK_PIECES);
+    let (pieces, read) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
     let (ask, _withdraw) = http.log_relay.register(node, begun, pieces);
     http.log_relay.tell(node, Ask::Logs(LogsAsk { ask, ..wish })).map_err(NoAnswer::NotConnected)?;
     tokio::select! {
         begun = begins => begun.map_err(|_| NoAnswer::Silent("gave no answer".into()))?,
-        () = tokio::time::sleep(ASK_WAIT.into()) => {
-            return Err(NoAnswer::Silent(format!("did not answer within {}", ASK_WAIT)));
+        () = tokio::time::sleep(AGENT_REQUEST_TIMEOUT.into()) => {
+            return Err(NoAnswer::Silent(format!("did not answer within {}", AGENT_REQUEST_TIMEOUT)));
         }
         () = stopping.stopped() => return Err(NoAnswer::Stopping),
     }
@@ -120,8 +120,8 @@ pub(crate) async fn list(
     let env = EnvironmentRef::find(&state, &caller, &path)?.id;
     let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
     let mut silent: BTreeMap<NodeId, Name> = agents.map(|(id, node)| (*id, node.name.clone())).collect();
-    let asked = silent.keys().map(|node| rows_of(&http, &stopping, *node, env));
-    let (own, others) = tokio::join!(join_all(asked), lists_elsewhere(&http, parts));
+    let requests = silent.keys().map(|node| rows_of(&http, &stopping, *node, env));
+    let (own, others) = tokio::join!(join_all(requests), lists_elsewhere(&http, parts));
     let mut list = LogList::default();
     let found: Vec<_> = silent.clone().into_iter().zip(own).collect();
     for ((node, name), rows) in found.into_iter().filter_map(|(node, rows)| Some((node, rows?))) {
@@ -154,13 +154,13 @@ async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> 
         let mut text = Vec::new();
         while let Some(piece) = read.recv().await {
             text.extend_from_slice(&piece);
-            if text.len() as u64 > LOG_LIST.bytes() {
+            if text.len() as u64 > LOG_LIST_BYTES.bytes() {
                 return None;
             }
         }
         serde_json::from_slice(&text).ok()
     };
-    tokio::time::timeout(ASK_WAIT.into(), whole).await.ok()?
+    tokio::time::timeout(AGENT_REQUEST_TIMEOUT.into(), whole).await.ok()?
 }
 
 /// The lists of the other servers, unless one of them asks.
@@ -171,14 +171,15 @@ async fn lists_elsewhere(http: &Http, parts: Parts) -> Vec<LogList> {
     };
     let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
     let others = status.members.keys().filter(|node| **node != status.own);
-    let asked = others.map(|node| async {
+    let requests = others.map(|node| async {
         let answer = forwarding::to_member(cluster, *node, &request, false).await.ok()?;
-        let most = usize::try_from(LOG_LIST.bytes()).unwrap_or(usize::MAX);
+        let most = usize::try_from(LOG_LIST_BYTES.bytes()).unwrap_or(usize::MAX);
         let body = axum::body::to_bytes(answer.into_body(), most).await.ok()?;
         serde_json::from_slice(&body).ok()
     });
-    let wait = Duration::from(ASK_WAIT) * 2;
-    let answers = asked.map(|asked| async { tokio::time::timeout(wait, asked).await.ok().flatten() });
+    let wait = Duration::from(AGENT_REQUEST_TIMEOUT) * 2;
+    let answers =
+        requests.map(|requests| async { tokio::time::timeout(wait, requests).await.ok().flatten() });
     join_all(answers).await.into_iter().flatten().collect()
 }
 
@@ -196,12 +197,14 @@ async fn elsewhere(
     }
     let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
     let others = status.members.iter().filter(|(node, _)| **node != status.own);
-    let asked = others.map(|(node, member)| {
+    let requests = others.map(|(node, member)| {
         let request = &request;
         async move { (member, forwarding::to_member(cluster, *node, request, false).await) }
     });
-    let mut asked: FuturesUnordered<_> = asked.collect();
-    while let Ok(Some((member, answer))) = tokio::time::timeout(ASK_WAIT.into(), asked.next()).await {
+    let mut requests: FuturesUnordered<_> = requests.collect();
+    while let Ok(Some((member, answer))) =
+        tokio::time::timeout(AGENT_REQUEST_TIMEOUT.into(), requests.next()).await
+    {
         match answer {
             Ok(answer) if answer.status().is_success() && follow => {
                 let detail =

@@ -38,7 +38,7 @@ use crate::http::{
 };
 
 /// Nodes described individually in an adoption's explanation, and names in one line; the rest are counted.
-pub(crate) const ADOPT_NAMED: usize = 8;
+pub(crate) const ADOPT_LISTED_NAMES_MAX: usize = 8;
 
 handlers! {
     APPLY: custom(apply::apply),
@@ -69,8 +69,8 @@ handlers! {
     VOLUME_ATTACH: write(volumes::attach),
     VOLUME_DETACH: write(volumes::detach),
     VOLUME_TASK: write(volumes::request),
-    VOLUME_RESTORE: guarded(volumes::acts::restore),
-    VOLUME_DELETE: guarded(volumes::acts::delete),
+    VOLUME_RESTORE: guarded(volumes::restore_delete::restore),
+    VOLUME_DELETE: guarded(volumes::restore_delete::delete),
     BACKUP_STORE: read(volumes::store::show),
     BACKUP_STORE_SET: write(volumes::store::set),
     BACKUP_STORE_REPLACE: guarded(volumes::store::replace),
@@ -110,8 +110,8 @@ handlers! {
     NODE_OVERLAY_REPORT: custom(nodes::overlay::report),
     LEASE: custom(nodes::reports::lease),
     REPORT: custom(nodes::reports::report),
-    NODE_VOLUMES: custom(volumes::node::report),
-    NODE_BACKUP_STORE: read(volumes::node::backup_store),
+    NODE_VOLUMES: custom(volumes::agent_api::report),
+    NODE_BACKUP_STORE: read(volumes::agent_api::backup_store),
     ASK: custom(logs::answer),
     ASK_INPUT: custom(volumes::copy::input),
     VOLUME_COPY_OUT: custom(volumes::copy::out),

@@ -35,7 +35,7 @@ pub(crate) async fn log_in(write: Write<RegistryLoginRequest>, org: OrgId) -> Re
     let (http, RegistryLoginRequest { registry, username, password }) = (&write.http, write.body);
     let (registry, secret) = (registry_name(&registry), password.reveal().to_owned());
     let is_unfit = |text: &str| text.is_empty() || text.contains(['\0', '\r', '\n']);
-    let most = limits::REGISTRY_SECRET;
+    let most = limits::REGISTRY_SECRET_BYTES;
     if is_unfit(&username) || username.contains(':') || secret.is_empty() || secret.len() > most {
         let why = format!("a login has a user without a colon, and a password of at most {most} bytes");
         return Err(refused(Code::InvalidValue, why));

@@ -43,7 +43,7 @@ fn known(state: &Decided, caller: &Caller, id: RequestId, now: Timestamp) -> Req
     };
     let visible = state.requests.get(id).filter(|decided| is_visible(state, Some(caller), decided));
     let Some(decided) = visible else {
-        let horizon = state.requests.horizon().max(now.minus(limits::REQUEST_HORIZON));
+        let horizon = state.requests.horizon().max(now.minus(limits::REQUEST_ID_TTL));
         return if id.time() < horizon {
             nothing(RequestVerdict::Expired, true)
         } else {

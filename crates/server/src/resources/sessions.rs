@@ -17,8 +17,8 @@ pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Resu
     if is_browser(headers) {
         check_origin(headers)?;
     }
-    let asked: LoginRequest = request.json()?;
-    let NewSession { cookies, answer } = open(&http, &asked, &request.parts).await?;
+    let body: LoginRequest = request.json()?;
+    let NewSession { cookies, answer } = open(&http, &body, &request.parts).await?;
     let mut response = Versioned::new(http.core.state().head, answer).into_response();
     for cookie in cookies {
         response.headers_mut().append(header::SET_COOKIE, cookie);

@@ -8,9 +8,9 @@ use reqwest::{
 };
 
 /// How long a webhook may take to answer.
-const WEBHOOK_ANSWER: DurationMs = DurationMs::from_secs(10);
+const WEBHOOK_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// Bytes of an answer of a webhook that are read.
-const WEBHOOK_ANSWER_BYTES: usize = 4 << 10;
+const WEBHOOK_RESPONSE_BYTES: usize = 4 << 10;
 
 /// Sends messages.
 pub(crate) struct Sender(Client);
@@ -18,7 +18,7 @@ pub(crate) struct Sender(Client);
 impl Sender {
     pub(crate) fn new(policy: Policy) -> Self {
         Self(Client::new(policy, |builder| {
-            let wait = WEBHOOK_ANSWER.into();
+            let wait = WEBHOOK_RESPONSE_TIMEOUT.into();
             builder.connect_timeout(wait).timeout(wait).pool_max_idle_per_host(0)
         }))
     }
@@ -26,9 +26,9 @@ impl Sender {
     /// Whether the policy allows a URL, with the current addresses of its host.
     pub(crate) async fn check(&self, url: &str) -> Result<(), String> {
         let url = read(url)?;
-        match tokio::time::timeout(WEBHOOK_ANSWER.into(), self.0.check(&url)).await {
+        match tokio::time::timeout(WEBHOOK_RESPONSE_TIMEOUT.into(), self.0.check(&url)).await {
             Ok(checked) => checked.map_err(|error| refusal(&error)),
-            Err(_) => Err(format!("its host cannot be looked up within {}", WEBHOOK_ANSWER)),
+            Err(_) => Err(format!("its host cannot be looked up within {}", WEBHOOK_RESPONSE_TIMEOUT)),
         }
     }
 
@@ -51,7 +51,7 @@ impl Sender {
         let mut read = 0;
         while let Ok(Some(piece)) = answer.chunk().await {
             read += piece.len();
-            if read > WEBHOOK_ANSWER_BYTES {
+            if read > WEBHOOK_RESPONSE_BYTES {
                 break;
             }
         }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nothing_is_sent_inside_of_a_network_that_was_not_allowed() {
+    async fn blocks_delivery_to_private_network_unless_allowed() {
         let some = Policy::new(vec!["127.0.0.1".parse().expect("a network")]);
         let (open, some) = (Sender::new(Policy::default()), Sender::new(some));
         for url in ["http://127.0.0.1:80/", "http://localhost/", "http://2130706433/", "http://127.1/"] {

@@ -25,9 +25,9 @@ use std::{
 };
 
 /// Times that one event is sent before it is given up.
-pub const WEBHOOK_TRIES: u32 = 12;
+pub const WEBHOOK_ATTEMPTS_MAX: u32 = 12;
 /// Recent deliveries that the leader remembers per webhook.
-const WEBHOOK_RECENT: usize = 50;
+const WEBHOOK_HISTORY_MAX: usize = 50;
 
 /// How webhooks are delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { allow: Vec::new(), again: limits::WEBHOOK_AGAIN }
+        Self { allow: Vec::new(), again: limits::WEBHOOK_BACKOFF_MIN }
     }
 }
 
@@ -107,7 +107,7 @@ impl Webhooks {
         let mut all = self.0.recent.lock();
         let recent = all.entry(webhook).or_default();
         recent.push_back(tried);
-        if recent.len() > WEBHOOK_RECENT {
+        if recent.len() > WEBHOOK_HISTORY_MAX {
             recent.pop_front();
         }
     }

@@ -59,7 +59,7 @@ mod tests {
 
     /// The same as in the documentation.
     #[test]
-    fn a_signature_is_what_a_receiver_computes() {
+    fn signature_matches_receiver_computation() {
         let signature = Key("hfw_00".to_owned()).sign(1_800_000_000, br#"{"event":7}"#);
         assert_eq!(signature, "135a982215dd4257e2146dd7efb10f3607d03b430d2e740ca979706351f6f9af");
     }

@@ -4,7 +4,7 @@
 //! recorded its delivery: after a change of the leader it may be sent again with the same number.
 
 use super::{
-    Attempt, WEBHOOK_TRIES, Webhooks,
+    Attempt, WEBHOOK_ATTEMPTS_MAX, Webhooks,
     message::{self, Prepared},
 };
 use crate::core::{Answer, Core};
@@ -20,9 +20,9 @@ use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// How long a delivery may remain unrecorded.
-const WEBHOOK_NOTED: DurationMs = DurationMs::from_secs(2);
+const WEBHOOK_RECORD_INTERVAL: DurationMs = DurationMs::from_secs(2);
 /// The longest of those waits, as a multiple of the first. A webhook that is suspended is tried as often.
-const WEBHOOK_AGAIN_MOST: u64 = 300;
+const WEBHOOK_BACKOFF_FACTOR_MAX: u64 = 300;
 /// Pause after a failed write to the log, and before the worker restarts.
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -42,7 +42,7 @@ impl Deliveries {
     fn is_due(&self) -> bool {
         !self.given_up.is_empty()
             || self.delivered.len() + 1 >= limits::WEBHOOK_BATCH
-            || self.since.is_some_and(|since| since.elapsed() >= Duration::from(WEBHOOK_NOTED))
+            || self.since.is_some_and(|since| since.elapsed() >= Duration::from(WEBHOOK_RECORD_INTERVAL))
     }
 }
 
@@ -129,7 +129,7 @@ impl Worker {
         let (mut reshaped, mut knocks) = (self.core.relevant_changes(), 0);
         loop {
             let is_over = reshaped.wait_for(|_| !self.is_suspended(id));
-            if tokio::time::timeout(self.wait(WEBHOOK_TRIES), is_over).await.is_ok() {
+            if tokio::time::timeout(self.wait(WEBHOOK_ATTEMPTS_MAX), is_over).await.is_ok() {
                 return;
             }
             let state = self.core.state();
@@ -164,7 +164,7 @@ impl Worker {
                 Err(SendError::Own(_)) => held_up += 1,
                 Err(SendError::Refused(why)) => {
                     tries += 1;
-                    if tries >= WEBHOOK_TRIES {
+                    if tries >= WEBHOOK_ATTEMPTS_MAX {
                         return DeliveryResult::GivenUp(GivenUp { event, tries, why: why.into() });
                     }
                 }
@@ -177,7 +177,7 @@ impl Worker {
 
     /// Doubles with each attempt, with jitter.
     fn wait(&self, tries: u32) -> Duration {
-        let doubled = (1_u64 << tries.saturating_sub(1).min(16)).min(WEBHOOK_AGAIN_MOST);
+        let doubled = (1_u64 << tries.saturating_sub(1).min(16)).min(WEBHOOK_BACKOFF_FACTOR_MAX);
         let most = self.webhooks.0.settings.again.as_ms().saturating_mul(doubled).max(1);
         let least = most / 2;
         Duration::from_millis(least + (self.core.random().u128() % u128::from(most - least + 1)) as u64)
@@ -245,7 +245,7 @@ enum SendError {
 }
 
 fn short(why: &str) -> String {
-    why.chars().take(limits::WEBHOOK_WHY).collect()
+    why.chars().take(limits::WEBHOOK_ERROR_CHARS).collect()
 }
 
 /// The result of delivering an event.

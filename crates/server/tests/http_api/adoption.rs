@@ -1,6 +1,6 @@
 //! Nodes that hold plans of another log: seen from their first message, left alone, shown, taken over.
 
-use crate::http_api::world::{NODE_ONE, NODE_TWO, ONE, World, name, soon};
+use crate::http_api::test_server::{NODE_ONE, NODE_TWO, ONE, TestServer, name, soon};
 use futures_util::StreamExt;
 use holdfast_api::{ClientError, ClusterActRequest, Code, Explained, NodeMessage, Problem, routes};
 use holdfast_domain::{
@@ -10,8 +10,8 @@ use holdfast_domain::{
 use holdfast_server::Answer;
 use holdfast_types::{
     Epoch, EventId, Generation, InstanceId, Timestamp, TokenId,
-    history::{Held, follows},
     plan::{Change, Lease, NodeRole, Transition},
+    plan_lineage::{Held, follows},
 };
 use std::time::Duration;
 
@@ -38,9 +38,9 @@ fn lease(role: NodeRole, held: &Held, running: &[InstanceId]) -> Lease {
     }
 }
 
-async fn explain(world: &World, reason: &str) -> Result<Explained, Box<Problem>> {
+async fn explain(test_server: &TestServer, reason: &str) -> Result<Explained, Box<Problem>> {
     let request = ClusterActRequest { reason: reason.into(), ..ClusterActRequest::default() };
-    match world.owner().explain_act(routes::CLUSTER_ADOPT.path(), world.id(), &request).await {
+    match test_server.owner().explain_act(routes::CLUSTER_ADOPT.path(), test_server.id(), &request).await {
         Ok(explained) => Ok(explained),
         Err(ClientError::Problem(problem)) => Err(problem),
         Err(error) => panic!("{error}"),
@@ -48,7 +48,7 @@ async fn explain(world: &World, reason: &str) -> Result<Explained, Box<Problem>>
 }
 
 /// What a confirmed adoption writes.
-async fn adopt(world: &World, upto: u64, absent: Vec<InstanceId>) {
+async fn adopt(test_server: &TestServer, upto: u64, absent: Vec<InstanceId>) {
     let taken =
         vec![Taken { cluster: "old".into(), generation: Generation::new(upto), epoch: Epoch::new(7) }];
     let confirmed = Confirmed {
@@ -60,33 +60,33 @@ async fn adopt(world: &World, upto: u64, absent: Vec<InstanceId>) {
     };
     let command =
         Command::Cluster(ClusterCommand::Adopt { cluster: "test-cluster".into(), taken, absent, confirmed });
-    let answer = world.core.submit(command, Actor::System, None).await;
+    let answer = test_server.core.submit(command, Actor::System, None).await;
     assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
 }
 
 #[tokio::test]
-async fn a_node_of_another_log_is_left_alone_and_shown() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let instance = world.place(ONE).await;
-    let one = world.node(NODE_ONE);
+async fn node_from_foreign_log_is_untouched_and_listed() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let instance = test_server.place(ONE).await;
+    let one = test_server.node(NODE_ONE);
     // Its number alone would pass for one of this log.
     let held = old(3);
     let error = one.agent_stream(held.clone()).await.map(drop).expect_err("of another log");
     assert_eq!(error.code(), Some(Code::Conflict));
     one.renew(&lease(NodeRole::Agent, &held, &[STRANGER])).await.expect("a lease is only noted");
     one.renew(&lease(NodeRole::Edge, &held, &[])).await.expect("a lease is only noted");
-    let edge = world.core.heartbeats().snapshot().nodes[&ONE].edge.clone().expect("heard of");
+    let edge = test_server.core.heartbeats().snapshot().nodes[&ONE].edge.clone().expect("heard of");
     assert_eq!(edge.generation, Generation::ZERO, "it acknowledges nothing of this log");
     assert_eq!(one.report(Vec::new()).await.expect_err("refused").code(), Some(Code::Conflict));
     assert_eq!(one.edge_poll(held.clone()).await.expect_err("refused").code(), Some(Code::Conflict));
-    let rows = world.owner().rows(routes::NODES, &[]).await.expect("nodes");
+    let rows = test_server.owner().rows(routes::NODES, &[]).await.expect("nodes");
     let why =
         |called: &str| rows.iter().find(|row| row.name == name(called)).and_then(|row| row.apart.clone());
     assert!(why("one").is_some_and(|why| why.contains("cluster adopt")), "{rows:?}");
     assert_eq!(why("two"), None);
     let (org, app, env) = (name("main"), name("shop"), name("prod"));
-    let status = world.owner().read(routes::ENV, &[&org, &app, &env]).await;
+    let status = test_server.owner().read(routes::ENV, &[&org, &app, &env]).await;
     let status = status.expect("a status");
     assert!(
         !status.converged && status.why.iter().any(|why| why.contains("another log")),
@@ -94,7 +94,7 @@ async fn a_node_of_another_log_is_left_alone_and_shown() {
         status.why
     );
 
-    let explained = explain(&world, "restored").await.expect("explained");
+    let explained = explain(&test_server, "restored").await.expect("explained");
     let will = explained.will.join("\n");
     assert!(
         will.contains(&format!("one: stops and removes 1: {STRANGER} (not known to this log)")),
@@ -104,41 +104,43 @@ async fn a_node_of_another_log_is_left_alone_and_shown() {
     assert!(will.contains("not heard yet: two"), "{will}");
     assert!(will.contains("plans up to 3 of log old; plans are made anew, above generation 3"), "{will}");
     // Another node is not concerned.
-    world.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
-    world.node(NODE_TWO).report(Vec::new()).await.expect("accepted");
+    test_server.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
+    test_server.node(NODE_TWO).report(Vec::new()).await.expect("accepted");
 }
 
 #[tokio::test]
-async fn without_a_node_that_is_apart_there_is_nothing_to_adopt() {
-    let world = World::start().await;
-    let problem = explain(&world, "restored").await.expect_err("nothing");
+async fn nothing_to_adopt_without_foreign_node() {
+    let test_server = TestServer::start().await;
+    let problem = explain(&test_server, "restored").await.expect_err("nothing");
     assert_eq!((problem.code, problem.code.exit_code()), (Code::Conflict, 5));
     assert!(problem.detail.contains("nothing to adopt"), "{problem:?}");
-    world.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
-    explain(&world, "restored").await.expect_err("still nothing");
-    let one = world.node(NODE_ONE);
+    test_server.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    explain(&test_server, "restored").await.expect_err("still nothing");
+    let one = test_server.node(NODE_ONE);
     one.renew(&lease(NodeRole::Agent, &old(9), &[])).await.expect("noted");
-    explain(&world, "restored").await.expect("something");
+    explain(&test_server, "restored").await.expect("something");
     // This server has no journal, so it confirms nothing; and nothing happens without a confirmation.
-    let head = world.core.head().event;
+    let head = test_server.core.head().event;
     let request = ClusterActRequest { reason: "restored".into(), ..ClusterActRequest::default() };
-    let sent = world.bare("POST", routes::CLUSTER_ADOPT.path()).bearer_auth(crate::http_api::world::OWNER);
-    let sent = sent.header(routes::IDEMPOTENCY_KEY, world.id().to_string()).json(&request);
-    let (status, problem) = crate::http_api::world::problem(sent).await;
+    let sent = test_server
+        .bare("POST", routes::CLUSTER_ADOPT.path())
+        .bearer_auth(crate::http_api::test_server::OWNER);
+    let sent = sent.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string()).json(&request);
+    let (status, problem) = crate::http_api::test_server::problem(sent).await;
     assert_eq!((status, problem.code), (Code::ConfirmationRequired.status(), Code::ConfirmationRequired));
-    assert_eq!(world.core.head().event, head);
+    assert_eq!(test_server.core.head().event, head);
 }
 
 #[tokio::test]
-async fn an_adopted_node_is_sent_plans_above_its_own_and_its_agent_waits_for_the_edge() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let instance = world.place(ONE).await;
-    let (one, held) = (world.node(NODE_ONE), old(100_000));
+async fn adopted_node_gets_newer_plans_and_agent_waits_for_edge() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let instance = test_server.place(ONE).await;
+    let (one, held) = (test_server.node(NODE_ONE), old(100_000));
     one.renew(&lease(NodeRole::Agent, &held, &[STRANGER])).await.expect("noted");
     one.agent_stream(held.clone()).await.map(drop).expect_err("apart");
-    adopt(&world, held.generation.get(), Vec::new()).await;
-    assert_eq!(world.core.state().instances[&instance].state, InstanceState::Booting);
+    adopt(&test_server, held.generation.get(), Vec::new()).await;
+    assert_eq!(test_server.core.state().instances[&instance].state, InstanceState::Booting);
     let mut stream = Box::pin(one.agent_stream(held.clone()).await.expect("it comes over"));
     let early = tokio::time::timeout(Duration::from_millis(300), stream.next()).await;
     assert!(early.is_err(), "the edge may still send to what the agent would stop");
@@ -153,22 +155,22 @@ async fn an_adopted_node_is_sent_plans_above_its_own_and_its_agent_waits_for_the
     };
     assert!(plan.generation > held.generation && plan.instances.contains_key(&instance), "{plan:?}");
     assert_eq!(follows(&held, &plan.name(), plan.adoption.as_ref()), Ok(()));
-    assert_eq!((plan.cluster.as_str(), plan.name().event), ("test-cluster", world.core.head().event));
+    assert_eq!((plan.cluster.as_str(), plan.name().event), ("test-cluster", test_server.core.head().event));
     one.renew(&lease(NodeRole::Agent, &plan.name(), &[])).await.expect("renewed");
     // What it reports counts from wherever it counts now.
     let ready = Transition { instance, sequence: 1, at: Timestamp::from_ms(1), change: Change::Ready };
     one.report(vec![ready]).await.expect("accepted");
-    assert_eq!(world.core.state().instances[&instance].state, InstanceState::Ready);
-    explain(&world, "again").await.expect_err("nothing is left to adopt");
+    assert_eq!(test_server.core.state().instances[&instance].state, InstanceState::Ready);
+    explain(&test_server, "again").await.expect_err("nothing is left to adopt");
     // A node that comes later with more than was shown is shown again.
-    world.node(NODE_TWO).agent_stream(old(100_001)).await.map(drop).expect_err("beyond");
-    explain(&world, "again").await.expect("another adoption");
+    test_server.node(NODE_TWO).agent_stream(old(100_001)).await.map(drop).expect_err("beyond");
+    explain(&test_server, "again").await.expect("another adoption");
 }
 
 #[tokio::test]
-async fn a_plan_of_a_branch_that_was_left_is_told_by_its_epoch() {
-    let world = World::start().await;
-    let one = world.node(NODE_ONE);
+async fn plan_from_abandoned_branch_is_detected_by_epoch() {
+    let test_server = TestServer::start().await;
+    let one = test_server.node(NODE_ONE);
     let own = one.agent_poll(Held::default()).await.expect("an answer").expect("a plan").name();
     drop(Box::pin(one.agent_stream(own.clone()).await.expect("it is this log's")));
     let branch = Held { epoch: own.epoch.plus(3), ..own };

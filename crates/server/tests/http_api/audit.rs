@@ -1,6 +1,6 @@
 //! The audit: everything that is attempted is there, once, without its secrets.
 
-use crate::http_api::world::*;
+use crate::http_api::test_server::*;
 use futures_util::StreamExt;
 use holdfast_api::{
     ActDone, ActRequest, AuditNews, AuditPage, AuditQuery, AuditRow, AuditType, Code, ConfirmedBy, Outcome,
@@ -14,20 +14,20 @@ use serde_json::json;
 use std::{path::Path, sync::atomic::Ordering, time::Duration};
 use tokio::io::AsyncWriteExt;
 
-async fn page(world: &World) -> AuditPage {
-    world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page")
+async fn page(test_server: &TestServer) -> AuditPage {
+    test_server.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page")
 }
 
 /// The rows about requests of people, once there are so many that fit.
-async fn until(world: &World, what: &str, fits: impl Fn(&[AuditRow]) -> bool) -> Vec<AuditRow> {
+async fn until(test_server: &TestServer, what: &str, fits: impl Fn(&[AuditRow]) -> bool) -> Vec<AuditRow> {
     for _ in 0..1000 {
-        let rows = page(world).await.rows;
+        let rows = page(test_server).await.rows;
         if fits(&rows) {
             return rows;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("{what}: {:#?}", page(world).await.rows);
+    panic!("{what}: {:#?}", page(test_server).await.rows);
 }
 
 fn of(rows: &[AuditRow], kind: AuditType) -> Vec<&AuditRow> {
@@ -35,18 +35,18 @@ fn of(rows: &[AuditRow], kind: AuditType) -> Vec<&AuditRow> {
 }
 
 /// Sends a write whose image is not resolved, and disconnects.
-async fn hang_up(world: &World, id: holdfast_types::RequestId) {
+async fn hang_up(test_server: &TestServer, id: holdfast_types::RequestId) {
     let body = serde_json::to_string(&shop("registry.test/silent:1")).expect("JSON");
     let head = format!(
         "POST /v1/orgs/main/apply HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {OWNER}\r\n\
          idempotency-key: {id}\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
-    let asked = world.registry.asked.load(Ordering::SeqCst);
-    let mut stream = tokio::net::TcpStream::connect(world.address).await.expect("connected");
+    let request_count = test_server.registry.asked.load(Ordering::SeqCst);
+    let mut stream = tokio::net::TcpStream::connect(test_server.address).await.expect("connected");
     stream.write_all(head.as_bytes()).await.expect("sent");
     for _ in 0..1000 {
-        if world.registry.asked.load(Ordering::SeqCst) > asked {
+        if test_server.registry.asked.load(Ordering::SeqCst) > request_count {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -55,24 +55,40 @@ async fn hang_up(world: &World, id: holdfast_types::RequestId) {
 }
 
 #[tokio::test]
-async fn every_attempt_is_there_once_with_what_came_of_it() {
-    let world = World::audited(&SimDisk::new(1)).await;
-    let executed = world.apply("registry.test/shop:1").await.request_id;
-    let (refused, failed, abandoned) = (world.id(), world.id(), world.id());
+async fn every_attempt_is_recorded_once_with_outcome() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let executed = test_server.apply("registry.test/shop:1").await.request_id;
+    let (refused, failed, abandoned) = (test_server.id(), test_server.id(), test_server.id());
     let (org, app, env) = place();
     let scale = |process: &str| holdfast_api::ScaleRequest { process: name(process), replicas: 2 };
     let to: PathParams<'_> = &[&org, &app, &env];
-    world.owner().write(routes::SCALE, to, refused, &scale("nothing")).await.expect_err("no such process");
-    world.client(VIEWER).write(routes::SCALE, to, world.id(), &scale("web")).await.expect_err("a viewer");
-    world.client("hf_unknown").write(routes::SCALE, to, world.id(), &scale("web")).await.expect_err("nobody");
-    world.client(EXPIRED).write(routes::SCALE, to, world.id(), &scale("web")).await.expect_err("expired");
-    world.registry.off.store(true, Ordering::SeqCst);
+    test_server
+        .owner()
+        .write(routes::SCALE, to, refused, &scale("nothing"))
+        .await
+        .expect_err("no such process");
+    test_server
+        .client(VIEWER)
+        .write(routes::SCALE, to, test_server.id(), &scale("web"))
+        .await
+        .expect_err("a viewer");
+    test_server
+        .client("hf_unknown")
+        .write(routes::SCALE, to, test_server.id(), &scale("web"))
+        .await
+        .expect_err("nobody");
+    test_server
+        .client(EXPIRED)
+        .write(routes::SCALE, to, test_server.id(), &scale("web"))
+        .await
+        .expect_err("expired");
+    test_server.registry.off.store(true, Ordering::SeqCst);
     let deploy = holdfast_api::DeployRequest { image: "registry.test/shop:2".into() };
-    world.owner().write(routes::DEPLOY, to, failed, &deploy).await.expect_err("the registry is gone");
-    world.registry.off.store(false, Ordering::SeqCst);
-    let silent = world.registry.silent.clone().lock_owned().await;
-    hang_up(&world, abandoned).await;
-    let rows = until(&world, "abandoned", |rows| !of(rows, AuditType::Abandoned).is_empty()).await;
+    test_server.owner().write(routes::DEPLOY, to, failed, &deploy).await.expect_err("the registry is gone");
+    test_server.registry.off.store(false, Ordering::SeqCst);
+    let silent = test_server.registry.silent.clone().lock_owned().await;
+    hang_up(&test_server, abandoned).await;
+    let rows = until(&test_server, "abandoned", |rows| !of(rows, AuditType::Abandoned).is_empty()).await;
     drop(silent);
 
     let id = |kind| of(&rows, kind).iter().filter_map(|row| row.request.id).collect::<Vec<_>>();
@@ -106,14 +122,14 @@ async fn every_attempt_is_there_once_with_what_came_of_it() {
     assert!(events.is_sorted(), "{events:?}");
 
     let only = AuditQuery { kind: Some(AuditType::Denied), actor: Some(viewer), ..AuditQuery::default() };
-    assert_eq!(world.owner().read_with(routes::AUDIT, &[], &only).await.expect("a page").rows.len(), 1);
-    let viewer = world
+    assert_eq!(test_server.owner().read_with(routes::AUDIT, &[], &only).await.expect("a page").rows.len(), 1);
+    let viewer = test_server
         .client(VIEWER)
         .read_with(routes::AUDIT, &[], &AuditQuery::default())
         .await
         .expect_err("for owners");
     assert_eq!(viewer.code(), Some(Code::Forbidden));
-    let foreign = world
+    let foreign = test_server
         .client(FOREIGN)
         .read_with(routes::AUDIT, &[], &AuditQuery::default())
         .await
@@ -123,17 +139,17 @@ async fn every_attempt_is_there_once_with_what_came_of_it() {
 }
 
 #[tokio::test]
-async fn secrets_are_seen_to_be_redacted_and_are_nowhere() {
+async fn secrets_are_visibly_redacted_and_never_stored() {
     let disk = SimDisk::new(1);
-    let world = World::audited(&disk).await;
+    let test_server = TestServer::audited(&disk).await;
     let body = json!({ "name": "ci", "role": "viewer", "password": "hunter2", "expires_in": "1h" });
-    let call = world.bare("POST", routes::TOKENS.path()).bearer_auth(OWNER);
-    let id = world.id().to_string();
+    let call = test_server.bare("POST", routes::TOKENS.path()).bearer_auth(OWNER);
+    let id = test_server.id().to_string();
     let (status, _) = problem(call.header(routes::IDEMPOTENCY_KEY, id).json(&body)).await;
     assert_eq!(status, 400);
-    let call = world.bare("POST", routes::TOKENS.path()).bearer_auth("hf_very-secret").json(&body);
+    let call = test_server.bare("POST", routes::TOKENS.path()).bearer_auth("hf_very-secret").json(&body);
     assert_eq!(problem(call).await.0, 401);
-    let rows = page(&world).await.rows;
+    let rows = page(&test_server).await.rows;
     let refused = of(&rows, AuditType::Refused)[0];
     let body = refused.request.body.as_ref().expect("kept");
     assert_eq!((&body["password"], &body["name"]), (&json!("[redacted]"), &json!("ci")));
@@ -146,39 +162,39 @@ async fn secrets_are_seen_to_be_redacted_and_are_nowhere() {
 
 #[tokio::test]
 async fn a_flood_of_denials_is_bounded_and_counted() {
-    let world = World::audited(&SimDisk::new(1)).await;
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
     for _ in 0..holdfast_server::FLOOD_LINES + 7 {
-        assert_eq!(problem(world.bare("POST", routes::TOKENS.path())).await.0, 401);
+        assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
     }
-    assert_eq!(page(&world).await.rows.len() as u64, holdfast_server::FLOOD_LINES);
-    let figures = world.figures().await;
+    assert_eq!(page(&test_server).await.rows.len() as u64, holdfast_server::FLOOD_LINES);
+    let figures = test_server.figures().await;
     assert!(figures.contains("\nholdfast_audit_counted_total 7\n"), "{figures}");
     let lines = format!("\nholdfast_audit_lines_total{{type=\"denied\"}} {}\n", holdfast_server::FLOOD_LINES);
     assert!(figures.contains(&lines), "{figures}");
-    world.clock.advance(holdfast_server::FLOOD_WINDOW);
-    let rows = until(&world, "the rest", |rows| !of(rows, AuditType::More).is_empty()).await;
+    test_server.clock.advance(holdfast_server::FLOOD_WINDOW);
+    let rows = until(&test_server, "the rest", |rows| !of(rows, AuditType::More).is_empty()).await;
     let more = of(&rows, AuditType::More)[0];
     assert!(more.reason.starts_with("and 7 more from 127.0.0.1 between "), "{more:?}");
     assert_eq!(more.more.map(|more| more.count), Some(7));
 }
 
 #[tokio::test]
-async fn a_disk_that_takes_nothing_is_said_and_everything_else_goes_on() {
+async fn unwritable_disk_is_reported_and_server_keeps_working() {
     let disk = SimDisk::new(1);
-    let world = World::audited(&disk).await;
+    let test_server = TestServer::audited(&disk).await;
     disk.set_capacity(Some(disk.used()));
-    assert_eq!(problem(world.bare("POST", routes::TOKENS.path())).await.0, 401);
-    world.apply("registry.test/shop:1").await;
-    let ready = world.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
+    assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
+    test_server.apply("registry.test/shop:1").await;
+    let ready = test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
     let reason = ready.reason.expect("a reason");
     assert!(ready.ready && reason.contains("the audit cannot be written"), "{reason}");
-    let figures = world.figures().await;
+    let figures = test_server.figures().await;
     assert!(figures.contains("\nholdfast_audit_writable 0\n"), "{figures}");
     disk.set_capacity(None);
-    let rows = until(&world, "the gap", |rows| !of(rows, AuditType::Lost).is_empty()).await;
+    let rows = until(&test_server, "the gap", |rows| !of(rows, AuditType::Lost).is_empty()).await;
     assert_eq!(of(&rows, AuditType::Lost)[0].more.map(|more| more.count), Some(1));
     soon("well again", async {
-        while world.owner().read(routes::HEALTH_READY, &[]).await.expect("ready").reason.is_some() {
+        while test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("ready").reason.is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })
@@ -186,30 +202,30 @@ async fn a_disk_that_takes_nothing_is_said_and_everything_else_goes_on() {
 }
 
 #[tokio::test]
-async fn a_request_shows_what_the_journals_know_of_it_and_what_is_final() {
-    let world = World::audited(&SimDisk::new(1)).await;
-    world.apply("registry.test/shop:1").await;
+async fn request_lookup_shows_journal_entries_and_final_outcome() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    test_server.apply("registry.test/shop:1").await;
     let (org, app, env) = place();
-    let (to, id): (PathParams<'_>, _) = (&[&org, &app, &env], world.id());
+    let (to, id): (PathParams<'_>, _) = (&[&org, &app, &env], test_server.id());
     let scale = holdfast_api::ScaleRequest { process: name("web"), replicas: 1 };
-    world.client(VIEWER).write(routes::SCALE, to, id, &scale).await.expect_err("a viewer");
-    let state = world.owner().read(routes::REQUEST, &[&id]).await.expect("known");
+    test_server.client(VIEWER).write(routes::SCALE, to, id, &scale).await.expect_err("a viewer");
+    let state = test_server.owner().read(routes::REQUEST, &[&id]).await.expect("known");
     assert_eq!((state.state, state.is_final), (RequestVerdict::NotSeen, false));
     assert_eq!(state.attempts.iter().map(|row| row.kind).collect::<Vec<_>>(), [AuditType::Denied]);
-    let receipt = world.owner().write(routes::SCALE, to, id, &scale).await.expect("scaled");
-    let state = world.owner().read(routes::REQUEST, &[&id]).await.expect("known");
+    let receipt = test_server.owner().write(routes::SCALE, to, id, &scale).await.expect("scaled");
+    let state = test_server.owner().read(routes::REQUEST, &[&id]).await.expect("known");
     assert_eq!(
         (state.state, state.is_final, state.event),
         (RequestVerdict::Executed, true, Some(receipt.event))
     );
     assert_eq!(state.attempts.len(), 1, "what was denied before is still told");
-    let viewer = world.client(VIEWER).read(routes::REQUEST, &[&id]).await.expect("known");
+    let viewer = test_server.client(VIEWER).read(routes::REQUEST, &[&id]).await.expect("known");
     assert!(viewer.attempts.is_empty(), "bodies are for those who may read the audit");
 }
 
 #[tokio::test]
-async fn a_removed_members_journal_is_named_and_no_failure_of_those_that_are_there() {
-    let world = World::audited(&SimDisk::new(1)).await;
+async fn removed_members_journal_is_reported_without_failing() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
     let node = holdfast_types::NodeId::from_u128(77);
     let member = holdfast_domain::NewMember {
         name: name("two"),
@@ -222,7 +238,7 @@ async fn a_removed_members_journal_is_named_and_no_failure_of_those_that_are_the
         kind: holdfast_domain::Confirmation::Offline,
         acknowledged: Vec::new(),
         reason: "it burnt".into(),
-        at: world.core.now(),
+        at: test_server.core.now(),
     };
     for command in [
         holdfast_domain::Command::Cluster(holdfast_domain::ClusterCommand::FoundMember {
@@ -232,25 +248,25 @@ async fn a_removed_members_journal_is_named_and_no_failure_of_those_that_are_the
         }),
         holdfast_domain::Command::Cluster(holdfast_domain::ClusterCommand::RemoveMember { node, confirmed }),
     ] {
-        let answer = world.core.submit(command, holdfast_domain::Actor::System, None).await;
+        let answer = test_server.core.submit(command, holdfast_domain::Actor::System, None).await;
         assert!(matches!(answer, holdfast_server::Answer::Executed { .. }), "{answer:?}");
     }
-    let journals = page(&world).await.journals;
+    let journals = page(&test_server).await.journals;
     let names: Vec<_> =
         journals.iter().map(|journal| (journal.name.as_str(), journal.unread.is_some())).collect();
     assert_eq!(names, [("this server", false), ("two", true)]);
     let why = journals[1].unread.as_deref().expect("why");
     assert!(why.contains("no member since event "), "{why}");
-    let all = world.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("all of them");
+    let all = test_server.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("all of them");
     assert_eq!((all[0].removed, all[0].unread.is_some()), (None, false));
     assert!(all[1].removed.is_some() && all[1].unread.is_some(), "{all:?}");
 }
 
 #[tokio::test]
-async fn whoever_follows_misses_nothing_and_gets_nothing_twice() {
-    let world = World::audited(&SimDisk::new(1)).await;
-    let (owner, query) = (world.owner(), AuditQuery { last: Some(10), ..AuditQuery::default() });
-    assert_eq!(problem(world.bare("POST", routes::TOKENS.path())).await.0, 401);
+async fn follow_has_no_gaps_or_duplicates() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let (owner, query) = (test_server.owner(), AuditQuery { last: Some(10), ..AuditQuery::default() });
+    assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
     let mut stream = Box::pin(owner.audit_stream(&query).await.expect("a stream"));
     let (_, first) = soon("the journals", stream.next()).await.expect("open").expect("sound");
     assert!(
@@ -259,7 +275,7 @@ async fn whoever_follows_misses_nothing_and_gets_nothing_twice() {
     );
     let (cursor, denied) = soon("a row", stream.next()).await.expect("open").expect("sound");
     assert!(matches!(&denied, AuditNews::Row(row) if row.kind == AuditType::Denied), "{denied:?}");
-    world.apply("registry.test/shop:1").await;
+    test_server.apply("registry.test/shop:1").await;
     let (_, executed) = soon("a row", stream.next()).await.expect("open").expect("sound");
     assert!(matches!(&executed, AuditNews::Row(row) if row.kind == AuditType::Executed), "{executed:?}");
     drop(stream);
@@ -276,11 +292,11 @@ async fn whoever_follows_misses_nothing_and_gets_nothing_twice() {
 #[tokio::test]
 async fn a_flipped_byte_is_found() {
     let disk = SimDisk::new(1);
-    let world = World::audited(&disk).await;
+    let test_server = TestServer::audited(&disk).await;
     for _ in 0..3 {
-        assert_eq!(problem(world.bare("POST", routes::TOKENS.path())).await.0, 401);
+        assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
     }
-    let verified = world.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("verified");
+    let verified = test_server.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("verified");
     assert_eq!((verified[0].first, verified[0].last, &verified[0].differs), (Some(1), Some(3), &None));
     let head = verified[0].head.clone().expect("a head");
     let found = Journal::verify(&disk, Path::new(AUDITED)).expect("sound");
@@ -289,41 +305,41 @@ async fn a_flipped_byte_is_found() {
         let second = bytes.iter().position(|byte| *byte == b'\n').expect("a line") + 30;
         bytes[second] ^= 1;
     });
-    let verified = world.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("an answer");
+    let verified = test_server.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("an answer");
     let differs = verified[0].differs.as_deref().expect("it differs");
     assert!(differs.contains("at entry 2"), "{differs}");
 }
 
 const PASSWORD: &str = "tables of green rain";
 
-async fn add_member(world: &World, called: &str) -> holdfast_types::PersonId {
+async fn add_member(test_server: &TestServer, called: &str) -> holdfast_types::PersonId {
     let request = PersonRequest {
         name: name(called),
         role: TokenRole::Viewer,
         password: Some(Password::new(PASSWORD)),
     };
-    world.owner().write(routes::MEMBER_ADD, &[], world.id(), &request).await.expect("added");
-    world.core.state().person_names[&name(called)]
+    test_server.owner().write(routes::MEMBER_ADD, &[], test_server.id(), &request).await.expect("added");
+    test_server.core.state().person_names[&name(called)]
 }
 
-fn login(world: &World) -> reqwest::RequestBuilder {
-    world.bare("POST", routes::LOGIN.path()).json(&json!({ "name": "ann", "password": PASSWORD }))
+fn login(test_server: &TestServer) -> reqwest::RequestBuilder {
+    test_server.bare("POST", routes::LOGIN.path()).json(&json!({ "name": "ann", "password": PASSWORD }))
 }
 
 #[tokio::test]
-async fn a_question_is_one_only_where_a_route_can_be_asked() {
-    let world = World::audited(&SimDisk::new(1)).await;
-    world.apply("registry.test/shop:1").await;
+async fn dry_run_flags_count_only_on_routes_that_support_them() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    test_server.apply("registry.test/shop:1").await;
     let send = |path: &str, body: serde_json::Value| {
-        let call = world.bare("POST", path).bearer_auth(OWNER).json(&body);
-        problem(call.header(routes::IDEMPOTENCY_KEY, world.id().to_string()))
+        let call = test_server.bare("POST", path).bearer_auth(OWNER).json(&body);
+        problem(call.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string()))
     };
     let scale = "/v1/orgs/main/apps/shop/envs/prod/scale";
     for flag in ["plan", "explain", "plan=true"] {
         let nothing = json!({ "process": "nothing", "replicas": 2 });
         assert_eq!(send(&format!("{scale}?{flag}"), nothing).await.1.code, Code::NoSuchProcess);
     }
-    let rows = page(&world).await.rows;
+    let rows = page(&test_server).await.rows;
     let refused: Vec<&str> =
         of(&rows, AuditType::Refused).iter().map(|row| row.request.path.as_str()).collect();
     assert_eq!(
@@ -334,73 +350,75 @@ async fn a_question_is_one_only_where_a_route_can_be_asked() {
     let apply = "/v1/orgs/main/apply?plan=true";
     assert_eq!(send(apply, json!({ "env": "prod" })).await.0, 400);
     assert_eq!(send("/v1/nodes/one/remove?explain", json!({})).await.1.code, Code::Conflict);
-    assert_eq!(page(&world).await.rows.len(), rows.len(), "these only asked");
+    assert_eq!(page(&test_server).await.rows.len(), rows.len(), "these only asked");
 }
 
 #[tokio::test]
-async fn what_was_executed_is_one_row_whoever_borrows_its_id_and_however_long_ago() {
-    let world = World::audited(&SimDisk::new(1)).await;
-    let executed = world.apply("registry.test/shop:1").await.request_id;
-    add_member(&world, "ann").await;
-    let answer = login(&world).header(routes::IDEMPOTENCY_KEY, executed.to_string()).send().await;
+async fn executed_request_stays_one_row_when_its_id_is_reused() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let executed = test_server.apply("registry.test/shop:1").await.request_id;
+    add_member(&test_server, "ann").await;
+    let answer = login(&test_server).header(routes::IDEMPOTENCY_KEY, executed.to_string()).send().await;
     assert_eq!(answer.expect("an answer").status(), 200);
-    let (path, id, body) = ("/v1/orgs/main/apps/shop/envs/prod/delete", world.id(), ActRequest::default());
-    let token = world.owner().explain_act(path, id, &body).await.expect("explained").token;
+    let (path, id, body) =
+        ("/v1/orgs/main/apps/shop/envs/prod/delete", test_server.id(), ActRequest::default());
+    let token = test_server.owner().explain_act(path, id, &body).await.expect("explained").token;
     let confirm = (token.as_str(), ConfirmedBy::Script);
-    world.owner().run_act::<ActDone>(path, id, Some(confirm), &body).await.expect("deleted");
+    test_server.owner().run_act::<ActDone>(path, id, Some(confirm), &body).await.expect("deleted");
     let executed = |rows: &[AuditRow]| -> Vec<(Option<holdfast_types::RequestId>, String)> {
         let executed = of(rows, AuditType::Executed);
         executed.iter().map(|row| (row.request.id, row.request.path.clone())).collect()
     };
-    let before = page(&world).await.rows;
+    let before = page(&test_server).await.rows;
     let rows = executed(&before);
     assert!(rows.iter().any(|(_, path)| path == routes::LOGIN.path()), "{rows:?}");
     assert_eq!(rows.iter().filter(|(of, _)| *of == Some(id)).count(), 1, "{before:#?}");
     // A day later its verdict is forgotten.
-    world.clock.advance(limits::REQUEST_HORIZON);
-    let forget = Command::Request(RequestCommand::MoveHorizon { to: world.clock.now() });
-    let forgotten = world.core.submit(forget, Actor::System, None).await;
+    test_server.clock.advance(limits::REQUEST_ID_TTL);
+    let forget = Command::Request(RequestCommand::MoveHorizon { to: test_server.clock.now() });
+    let forgotten = test_server.core.submit(forget, Actor::System, None).await;
     assert!(matches!(forgotten, Answer::Executed { .. }), "{forgotten:?}");
-    assert!(world.core.state().requests.get(id).is_none());
-    assert_eq!(executed(&page(&world).await.rows), rows);
+    assert!(test_server.core.state().requests.get(id).is_none());
+    assert_eq!(executed(&page(&test_server).await.rows), rows);
 }
 
 #[tokio::test]
-async fn a_login_is_somebodys_and_written_whatever_came_from_there_before() {
-    let world = World::audited(&SimDisk::new(1)).await;
-    let ann = add_member(&world, "ann").await;
+async fn login_is_recorded_with_actor_despite_earlier_flood() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let ann = add_member(&test_server, "ann").await;
     for _ in 0..holdfast_server::FLOOD_LINES + 3 {
-        assert_eq!(problem(world.bare("POST", routes::TOKENS.path())).await.0, 401);
+        assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
     }
-    assert_eq!(login(&world).send().await.expect("an answer").status(), 200);
+    assert_eq!(login(&test_server).send().await.expect("an answer").status(), 200);
     let only = AuditQuery { actor: Some(ann.to_string()), ..AuditQuery::default() };
-    let rows = world.owner().read_with(routes::AUDIT, &[], &only).await.expect("a page").rows;
-    let told: Vec<_> = rows.iter().map(|row| (row.kind, row.outcome, row.request.path.as_str())).collect();
-    assert_eq!(told, [(AuditType::Executed, Outcome::Executed, routes::LOGIN.path())]);
+    let rows = test_server.owner().read_with(routes::AUDIT, &[], &only).await.expect("a page").rows;
+    let actual: Vec<_> = rows.iter().map(|row| (row.kind, row.outcome, row.request.path.as_str())).collect();
+    assert_eq!(actual, [(AuditType::Executed, Outcome::Executed, routes::LOGIN.path())]);
     let body = rows[0].request.body.as_ref().expect("kept");
     assert_eq!((&body["name"], &body["password"]), (&json!("ann"), &json!("[redacted]")));
 }
 
 #[tokio::test]
-async fn whoever_asks_too_fast_does_not_fill_the_journal() {
+async fn rate_limited_requests_do_not_flood_journal() {
     let slow = Options { requests_per_second: 1, requests_burst: 3, ..Options::default() };
-    let world = World::audited_with(&SimDisk::new(1), slow).await;
+    let test_server = TestServer::audited_with(&SimDisk::new(1), slow).await;
     let mut slowed = 0;
     for _ in 0..holdfast_server::FLOOD_LINES * 2 + 10 {
-        slowed +=
-            u64::from(problem(world.bare("POST", routes::TOKENS.path()).bearer_auth(VIEWER)).await.0 == 429);
+        slowed += u64::from(
+            problem(test_server.bare("POST", routes::TOKENS.path()).bearer_auth(VIEWER)).await.0 == 429,
+        );
     }
     assert!(slowed > holdfast_server::FLOOD_LINES, "{slowed}");
     // The owner has a pace as well.
-    let rows = page(&world).await.rows;
+    let rows = page(&test_server).await.rows;
     let limited = rows.iter().filter(|row| row.code.as_deref() == Some("rate_limited")).count();
     assert_eq!(limited as u64, holdfast_server::FLOOD_LINES);
-    world.clock.advance(holdfast_server::FLOOD_WINDOW);
+    test_server.clock.advance(holdfast_server::FLOOD_WINDOW);
     let more = soon("the rest", async {
         loop {
             // Not faster than that.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let rows = page(&world).await.rows;
+            let rows = page(&test_server).await.rows;
             let more = of(&rows, AuditType::More).first().map(|row| (row.reason.clone(), row.more));
             if let Some(more) = more {
                 break more;
@@ -414,22 +432,22 @@ async fn whoever_asks_too_fast_does_not_fill_the_journal() {
 }
 
 #[tokio::test]
-async fn an_act_that_is_none_any_more_is_refused_in_the_journal_as_in_its_answer() {
-    let world = World::audited(&SimDisk::new(1)).await;
+async fn obsolete_action_is_refused_in_journal_and_response() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
     let (path, body) = ("/v1/nodes/one/disable", ActRequest::default());
-    let (first, second) = (world.id(), world.id());
+    let (first, second) = (test_server.id(), test_server.id());
     let mut tokens = Vec::new();
     for id in [first, second] {
-        tokens.push(world.owner().explain_act(path, id, &body).await.expect("explained").token);
+        tokens.push(test_server.owner().explain_act(path, id, &body).await.expect("explained").token);
     }
     let confirm = |id, token: &str| {
-        let (owner, token, body) = (world.owner(), token.to_owned(), body.clone());
+        let (owner, token, body) = (test_server.owner(), token.to_owned(), body.clone());
         async move { owner.run_act::<ActDone>(path, id, Some((&token, ConfirmedBy::Script)), &body).await }
     };
     confirm(first, &tokens[0]).await.expect("disabled");
     let late = confirm(second, &tokens[1]).await.expect_err("it is disabled already");
     assert_eq!(late.code(), Some(Code::Conflict));
-    let rows = page(&world).await.rows;
+    let rows = page(&test_server).await.rows;
     let of_it: Vec<_> = rows
         .iter()
         .filter(|row| row.request.id == Some(second))

@@ -1,9 +1,9 @@
 //! Certificates over HTTP: what is refused, who gets a key, and where none is shown.
 
 use crate::http_api::{
+    console::Visitor,
     secrets::{KEYS, key_file},
-    web::Visitor,
-    world::*,
+    test_server::*,
 };
 use holdfast_api::{
     ActDone, CertificateRequest, CertificateRow, CertificateState, Client, ClientError, Code, ConfirmedBy,
@@ -27,19 +27,23 @@ fn certificate(host: &str, until: i32) -> CertificateRequest {
     CertificateRequest { chain: SecretText::new(chain), key: SecretText::new(key.serialize_pem()) }
 }
 
-async fn routed(dir: &Path) -> World {
-    let world = World::audited(&SimDisk::new(1)).await;
-    world.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
+async fn routed(dir: &Path) -> TestServer {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    test_server.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
     let mut request = shop("registry.test/shop:1");
     let route = serde_json::json!({ "mode": "http", "host": SHOP, "process": "web", "port": "http" });
     request.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
-    world.owner().write(routes::APPLY, &[&"main"], world.id(), &request).await.expect("applied");
-    world
+    test_server.owner().write(routes::APPLY, &[&"main"], test_server.id(), &request).await.expect("applied");
+    test_server
 }
 
-async fn upload(world: &World, org: &str, request: &CertificateRequest) -> Result<(), ClientError> {
-    let client = world.client(if org == "main" { OWNER } else { FOREIGN });
-    client.write(routes::CERTIFICATE_UPLOAD, &[&org], world.id(), request).await.map(drop)
+async fn upload(
+    test_server: &TestServer,
+    org: &str,
+    request: &CertificateRequest,
+) -> Result<(), ClientError> {
+    let client = test_server.client(if org == "main" { OWNER } else { FOREIGN });
+    client.write(routes::CERTIFICATE_UPLOAD, &[&org], test_server.id(), request).await.map(drop)
 }
 
 async fn row(client: &Client, name: &str) -> CertificateRow {
@@ -47,61 +51,69 @@ async fn row(client: &Client, name: &str) -> CertificateRow {
     rows.into_iter().find(|row| row.name.as_str() == name).expect("listed")
 }
 
-async fn fingerprint(world: &World, name: &str) -> Digest {
-    row(&world.owner(), name).await.certificate.expect("it has one").fingerprint
+async fn fingerprint(test_server: &TestServer, name: &str) -> Digest {
+    row(&test_server.owner(), name).await.certificate.expect("it has one").fingerprint
 }
 
-fn planned(world: &World) -> Vec<Digest> {
-    holdfast_domain::node_plans::edge_plan(&world.core.state(), "log").certificates.into_values().collect()
+fn planned(test_server: &TestServer) -> Vec<Digest> {
+    holdfast_domain::node_plans::edge_plan(&test_server.core.state(), "log")
+        .certificates
+        .into_values()
+        .collect()
 }
 
 #[tokio::test]
-async fn only_an_edge_gets_a_key_and_only_one_of_its_plan() {
+async fn only_edge_gets_keys_and_only_those_in_its_plan() {
     let dir = tempfile::tempdir().expect("a folder");
-    let world = routed(dir.path()).await;
-    assert_eq!(row(&world.owner(), SHOP).await.state, CertificateState::Missing);
-    assert!(world.figures().await.contains("holdfast_certificate_hosts{state=\"missing\"} 1\n"));
+    let test_server = routed(dir.path()).await;
+    assert_eq!(row(&test_server.owner(), SHOP).await.state, CertificateState::Missing);
+    assert!(test_server.figures().await.contains("holdfast_certificate_hosts{state=\"missing\"} 1\n"));
     let own = certificate(SHOP, 2027);
-    upload(&world, "main", &own).await.expect("uploaded");
-    upload(&world, "main", &certificate("idle.example", 2027)).await.expect("uploaded");
-    assert_eq!(row(&world.client(VIEWER), SHOP).await.state, CertificateState::Valid);
-    assert_eq!(row(&world.owner(), "idle.example").await.state, CertificateState::Unused);
-    assert!(world.figures().await.contains("holdfast_certificate_hosts{state=\"valid\"} 1\n"));
-    let both = [fingerprint(&world, SHOP).await, fingerprint(&world, "idle.example").await];
-    assert_eq!(planned(&world), both[..1]);
+    upload(&test_server, "main", &own).await.expect("uploaded");
+    upload(&test_server, "main", &certificate("idle.example", 2027)).await.expect("uploaded");
+    assert_eq!(row(&test_server.client(VIEWER), SHOP).await.state, CertificateState::Valid);
+    assert_eq!(row(&test_server.owner(), "idle.example").await.state, CertificateState::Unused);
+    assert!(test_server.figures().await.contains("holdfast_certificate_hosts{state=\"valid\"} 1\n"));
+    let both = [fingerprint(&test_server, SHOP).await, fingerprint(&test_server, "idle.example").await];
+    assert_eq!(planned(&test_server), both[..1]);
 
     // The old master key is gone after a rotation.
     key_file(dir.path(), &[KEYS[1], KEYS[0]]);
-    world.core.rewrap_keys().await.expect("rotated");
+    test_server.core.rewrap_keys().await.expect("rotated");
     let new = Keyring::new(Source::File(key_file(dir.path(), &KEYS[1..]))).await;
-    new.open(None, world.core.state().secrets.own.as_ref().expect("made")).await.expect("wrapped anew");
+    new.open(None, test_server.core.state().secrets.own.as_ref().expect("made")).await.expect("wrapped anew");
 
-    let fetched = world.node(NODE_ONE).certificates(&both).await.expect("an edge");
+    let fetched = test_server.node(NODE_ONE).certificates(&both).await.expect("an edge");
     assert_eq!(fetched.len(), 1);
     let public = |pem: &str| KeyPair::from_pem(pem).expect("a key").public_key_pem();
     assert_eq!((&fetched[0].fingerprint, public(&fetched[0].key)), (&both[0], public(own.key.reveal())));
     for (secret, code) in [(NODE_TWO, Code::Forbidden), (OWNER, Code::Forbidden)] {
-        assert_eq!(world.node(secret).certificates(&both).await.expect_err("no edge").code(), Some(code));
+        assert_eq!(
+            test_server.node(secret).certificates(&both).await.expect_err("no edge").code(),
+            Some(code)
+        );
     }
     let many: Vec<Digest> =
-        (0..=limits::CERTIFICATES_FETCHED).map(|n| Digest::from_sha256([n as u8; 32])).collect();
-    assert!(world.node(NODE_ONE).certificates(&many[1..]).await.expect("as many as allowed").is_empty());
-    world.node(NODE_ONE).certificates(&many).await.expect_err("too many");
+        (0..=limits::CERTIFICATE_FETCH_BATCH_MAX).map(|n| Digest::from_sha256([n as u8; 32])).collect();
+    assert!(
+        test_server.node(NODE_ONE).certificates(&many[1..]).await.expect("as many as allowed").is_empty()
+    );
+    test_server.node(NODE_ONE).certificates(&many).await.expect_err("too many");
     let (path, id, body) =
-        (routes::NODE_DISABLE.filled(&["one"]), world.id(), serde_json::json!({ "reason": "test" }));
-    let told = world.owner().explain_act(&path, id, &body).await.expect("explained");
-    let confirmed = Some((told.token.as_str(), ConfirmedBy::Script));
-    world.owner().run_act::<ActDone>(&path, id, confirmed, &body).await.expect("disabled");
-    assert!(world.node(NODE_ONE).certificates(&both).await.unwrap_or_default().is_empty());
+        (routes::NODE_DISABLE.filled(&["one"]), test_server.id(), serde_json::json!({ "reason": "test" }));
+    let explanation = test_server.owner().explain_act(&path, id, &body).await.expect("explained");
+    let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));
+    test_server.owner().run_act::<ActDone>(&path, id, confirmed, &body).await.expect("disabled");
+    assert!(test_server.node(NODE_ONE).certificates(&both).await.unwrap_or_default().is_empty());
 }
 
 #[tokio::test]
-async fn a_bad_certificate_is_refused_and_what_served_stays() {
+async fn rejects_invalid_certificate_and_keeps_current_one() {
     let dir = tempfile::tempdir().expect("a folder");
-    let world = routed(dir.path()).await;
+    let test_server = routed(dir.path()).await;
     let good = certificate(SHOP, 2027);
-    upload(&world, "main", &good).await.expect("uploaded");
-    let before = planned(&world);
+    upload(&test_server, "main", &good).await.expect("uploaded");
+    let before = planned(&test_server);
     let unfit = CertificateRequest { key: good.key.clone(), ..certificate(SHOP, 2027) };
     let swapped = CertificateRequest { chain: good.key.clone(), key: good.chain.clone() };
     for (org, request, code, words) in [
@@ -110,18 +122,19 @@ async fn a_bad_certificate_is_refused_and_what_served_stays() {
         ("main", certificate(SHOP, 2025), Code::InvalidValue, "expired"),
         ("other", certificate(SHOP, 2027), Code::Conflict, "routed by another org"),
     ] {
-        let error = upload(&world, org, &request).await.expect_err("refused");
+        let error = upload(&test_server, org, &request).await.expect_err("refused");
         assert!(error.code() == Some(code) && error.to_string().contains(words), "{error}");
     }
-    let off = world.owner().write(routes::CERTIFICATE_RENEW, &[&"main", &SHOP], world.id(), &()).await;
+    let off =
+        test_server.owner().write(routes::CERTIFICATE_RENEW, &[&"main", &SHOP], test_server.id(), &()).await;
     assert!(off.expect_err("no CA").to_string().contains("--acme-directory off"));
-    assert_eq!(planned(&world), before);
+    assert_eq!(planned(&test_server), before);
 
     let line = good.key.reveal().lines().nth(2).expect("a line of the key");
-    let stored = world.log.read(EventId::ZERO, 1000).expect("the log");
+    let stored = test_server.log.read(EventId::ZERO, 1000).expect("the log");
     let mut seen = vec![format!("{stored:?}").replace("\\n", "")];
     for path in [routes::EVENTS.path(), routes::AUDIT.path()] {
-        let answer = world.bare("GET", path).bearer_auth(OWNER).send().await.expect("an answer");
+        let answer = test_server.bare("GET", path).bearer_auth(OWNER).send().await.expect("an answer");
         seen.push(answer.text().await.expect("text"));
     }
     assert!(seen[0].contains("BEGIN CERTIFICATE") && seen[1].contains("certificate.uploaded"), "{seen:?}");
@@ -132,44 +145,48 @@ async fn a_bad_certificate_is_refused_and_what_served_stays() {
 #[tokio::test]
 async fn a_certificate_of_another_org_is_never_served() {
     let dir = tempfile::tempdir().expect("a folder");
-    let world = routed(dir.path()).await;
-    upload(&world, "other", &certificate("*.blog.example", 2027)).await.expect("no route has it yet");
+    let test_server = routed(dir.path()).await;
+    upload(&test_server, "other", &certificate("*.blog.example", 2027)).await.expect("no route has it yet");
     let mut request = shop("registry.test/shop:1");
     let route =
         serde_json::json!({ "mode": "http", "host": "a.blog.example", "process": "web", "port": "http" });
     request.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
-    world
+    test_server
         .owner()
-        .write(routes::APPLY, &[&"main"], world.id(), &request)
+        .write(routes::APPLY, &[&"main"], test_server.id(), &request)
         .await
         .expect("an upload reserves nothing");
-    assert_eq!(planned(&world), []);
-    assert_eq!(world.owner().rows(routes::CERTIFICATES, &[&"main"]).await.expect("rows").len(), 2);
-    let again = upload(&world, "other", &certificate("*.blog.example", 2027)).await;
+    assert_eq!(planned(&test_server), []);
+    assert_eq!(test_server.owner().rows(routes::CERTIFICATES, &[&"main"]).await.expect("rows").len(), 2);
+    let again = upload(&test_server, "other", &certificate("*.blog.example", 2027)).await;
     assert_eq!(again.expect_err("it covers a host of main").code(), Some(Code::Conflict));
 }
 
 #[tokio::test]
-async fn deleting_says_what_stops_and_is_bound_to_the_certificate_that_was_shown() {
+async fn delete_explains_impact_and_is_bound_to_shown_certificate() {
     let dir = tempfile::tempdir().expect("a folder");
-    let world = routed(dir.path()).await;
-    upload(&world, "main", &certificate(SHOP, 2027)).await.expect("uploaded");
-    let visitor = Visitor::new(&world, OWNER).await;
+    let test_server = routed(dir.path()).await;
+    upload(&test_server, "main", &certificate(SHOP, 2027)).await.expect("uploaded");
+    let visitor = Visitor::new(&test_server, OWNER).await;
     assert!(visitor.page("/certificates").await.contains("(uploaded)"));
-    let (_, asked) =
+    let (_, confirmation_page) =
         visitor.send("/certificates", "delete-certificate", &[("host", SHOP), ("reason", "")]).await;
-    assert!(asked.contains("edges stop serving it for shop.example"), "{asked}");
-    let (owner, nothing) = (world.owner(), serde_json::json!({}));
+    assert!(confirmation_page.contains("edges stop serving it for shop.example"), "{confirmation_page}");
+    let (owner, nothing) = (test_server.owner(), serde_json::json!({}));
     let path = routes::CERTIFICATE_DELETE.filled(&["main", SHOP]);
     for is_replaced in [true, false] {
-        let id = world.id();
-        let told = owner.explain_act(&path, id, &nothing).await.expect("explained");
-        assert!(told.will[1].starts_with("edges stop serving it for shop.example"), "{told:?}");
+        let id = test_server.id();
+        let explanation = owner.explain_act(&path, id, &nothing).await.expect("explained");
+        assert!(explanation.will[1].starts_with("edges stop serving it for shop.example"), "{explanation:?}");
         if is_replaced {
-            upload(&world, "main", &certificate(SHOP, 2028)).await.expect("uploaded");
+            upload(&test_server, "main", &certificate(SHOP, 2028)).await.expect("uploaded");
         }
-        let confirmed = Some((told.token.as_str(), ConfirmedBy::Script));
+        let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));
         let done = owner.run_act::<ActDone>(&path, id, confirmed, &nothing).await;
-        assert_eq!((done.is_ok(), planned(&world).is_empty()), (!is_replaced, !is_replaced), "{done:?}");
+        assert_eq!(
+            (done.is_ok(), planned(&test_server).is_empty()),
+            (!is_replaced, !is_replaced),
+            "{done:?}"
+        );
     }
 }

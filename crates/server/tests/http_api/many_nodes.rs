@@ -1,6 +1,6 @@
 //! What keeps many nodes cheap for a server, and one node from filling the log.
 
-use crate::http_api::world::*;
+use crate::http_api::test_server::*;
 use holdfast_api::{OverlayReport, routes};
 use holdfast_types::{
     Generation,
@@ -19,20 +19,20 @@ fn at_port(port: u16) -> OverlayReport {
 }
 
 #[tokio::test]
-async fn an_event_wakes_only_the_streams_that_it_concerns() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
+async fn event_wakes_only_affected_streams() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
     let mut signals = [
-        world.core.plan_changes(ONE, NodeRole::Agent),
-        world.core.plan_changes(TWO, NodeRole::Agent),
-        world.core.plan_changes(ONE, NodeRole::Edge),
-        world.core.overlay_changes(),
+        test_server.core.plan_changes(ONE, NodeRole::Agent),
+        test_server.core.plan_changes(TWO, NodeRole::Agent),
+        test_server.core.plan_changes(ONE, NodeRole::Edge),
+        test_server.core.overlay_changes(),
     ];
     let mut woken = || signals.each_mut().map(|signal| signal.borrow_and_update().has_changed());
 
-    let (one, instance) = (world.node(NODE_ONE), world.place(ONE).await);
+    let (one, instance) = (test_server.node(NODE_ONE), test_server.place(ONE).await);
     assert_eq!(woken(), [true, false, false, false], "a placement concerns its agent");
-    world.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    test_server.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     let reach = |sequence, change| vec![Transition { instance, sequence, at: START, change }];
     one.report(reach(1, Change::Booting)).await.expect("taken");
     assert_eq!(woken()[1..], [false, false, false]);
@@ -41,16 +41,17 @@ async fn an_event_wakes_only_the_streams_that_it_concerns() {
     one.overlay_report(&at_port(1)).await.expect("taken");
     assert_eq!(woken()[2..], [false, true], "an endpoint concerns the overlay");
     let viewer = holdfast_types::TokenId::from_u128(22);
-    world.owner().order(routes::TOKEN_REVOKE, &[&viewer], world.id()).await.expect("revoked");
+    test_server.owner().order(routes::TOKEN_REVOKE, &[&viewer], test_server.id()).await.expect("revoked");
     assert_eq!(woken(), [true; 4], "each checks its credential");
 }
 
 #[tokio::test]
-async fn an_endpoint_that_flaps_is_recorded_at_a_limited_rate_and_the_last_one_in_the_end() {
-    let (world, burst) = (World::start().await, holdfast_server::OVERLAY_ANNOUNCE_BURST as u16);
-    let one = world.node(NODE_ONE);
-    let recorded = || world.core.state().overlay.announced(ONE).map(|announced| announced.endpoint.port());
-    let error = || world.core.heartbeats().tunnel(ONE).expect("it has reported").error;
+async fn flapping_endpoint_is_rate_limited_and_last_one_kept() {
+    let (test_server, burst) = (TestServer::start().await, holdfast_server::OVERLAY_ANNOUNCE_BURST as u16);
+    let one = test_server.node(NODE_ONE);
+    let recorded =
+        || test_server.core.state().overlay.announced(ONE).map(|announced| announced.endpoint.port());
+    let error = || test_server.core.heartbeats().tunnel(ONE).expect("it has reported").error;
     for _ in 0..burst {
         one.overlay_report(&at_port(0)).await.expect_err("no port; this is not counted");
     }
@@ -60,7 +61,7 @@ async fn an_endpoint_that_flaps_is_recorded_at_a_limited_rate_and_the_last_one_i
     assert_eq!(recorded(), Some(burst));
     assert!(error().is_some_and(|error| error.contains("changes too often")), "{:?}", error());
 
-    world.clock.advance(holdfast_server::OVERLAY_ANNOUNCE_EVERY);
+    test_server.clock.advance(holdfast_server::OVERLAY_ANNOUNCE_INTERVAL);
     one.overlay_report(&at_port(burst * 2)).await.expect("taken");
     assert_eq!((recorded(), error()), (Some(burst * 2), None));
     one.overlay_report(&at_port(1)).await.expect("taken");

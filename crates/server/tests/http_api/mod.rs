@@ -1,22 +1,22 @@
 //! The HTTP API from outside: a real listener on loopback, the real client or bare requests, a core
 //! over a log in memory whose disk the test holds in its hand.
 
-mod world;
+mod test_server;
 
 mod access;
-mod acts;
 mod adoption;
 mod audit;
 mod certificates;
 mod config;
+mod config_rollouts;
+mod console;
 mod events;
-mod issuer;
+mod fake_oidc_provider;
+mod guarded_actions;
 mod logs;
 mod many_nodes;
 mod nodes;
 mod oidc;
-mod operate;
-mod people;
 mod placement;
 mod ports;
 mod proxies;
@@ -25,9 +25,9 @@ mod roles;
 mod secrets;
 mod server;
 mod sessions;
-mod staged;
+mod system;
 mod tls;
+mod users;
 mod volumes;
-mod web;
 mod webhooks;
 mod writes;

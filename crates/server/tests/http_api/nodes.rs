@@ -1,6 +1,6 @@
 //! What nodes are told and say, and what they cannot get at.
 
-use crate::http_api::world::*;
+use crate::http_api::test_server::*;
 use futures_util::StreamExt;
 use holdfast_api::{ClientError, Code, EnrolRequest, JoinTokenRequest, NodeClient, NodeMessage, routes};
 use holdfast_domain::{Actor, ClusterCommand, Command, NewToken};
@@ -38,14 +38,14 @@ async fn plan_of(client: &NodeClient, after: Generation) -> NodePlan {
 }
 
 #[tokio::test]
-async fn a_node_is_given_its_own_plan_and_each_newer_one() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let (one, two) = (world.node(NODE_ONE), world.node(NODE_TWO));
+async fn node_receives_own_plan_and_updates() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let (one, two) = (test_server.node(NODE_ONE), test_server.node(NODE_TWO));
     let first = plan_of(&one, Generation::ZERO).await;
     assert_eq!((first.node, first.instances.len()), (ONE, 0));
     let mut stream = Box::pin(one.agent_stream(first.generation).await.expect("a stream"));
-    let instance = world.place(ONE).await;
+    let instance = test_server.place(ONE).await;
     let NodeMessage::Plan(plan) = soon("a plan", stream.next()).await.expect("goes on").expect("a plan")
     else {
         panic!("no plan");
@@ -58,18 +58,18 @@ async fn a_node_is_given_its_own_plan_and_each_newer_one() {
 }
 
 #[tokio::test]
-async fn an_edge_is_given_routes_and_a_poll_brings_what_a_stream_brings() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let one = world.node(NODE_ONE);
+async fn edge_gets_same_routes_by_poll_and_stream() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let one = test_server.node(NODE_ONE);
     let plan: EdgePlan = one.edge_poll(Generation::ZERO).await.expect("an answer").expect("a plan");
     assert_eq!(plan.routes.len(), 1);
     let waiting = tokio::spawn({
         let (one, held) = (one.clone(), plan.generation);
         async move { one.edge_poll(held).await }
     });
-    let instance = world.place(ONE).await;
-    world.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    let instance = test_server.place(ONE).await;
+    test_server.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     one.report(vec![ready(instance, 1), Transition { change: Change::Ready, ..ready(instance, 2) }])
         .await
         .expect("taken");
@@ -82,81 +82,81 @@ async fn an_edge_is_given_routes_and_a_poll_brings_what_a_stream_brings() {
 }
 
 #[tokio::test]
-async fn a_node_plays_only_the_parts_it_was_enrolled_with() {
-    let world = World::start().await;
-    let two = world.node(NODE_TWO);
+async fn node_is_limited_to_enrolled_roles() {
+    let test_server = TestServer::start().await;
+    let two = test_server.node(NODE_TWO);
     assert_eq!(
         two.edge_stream(Generation::ZERO).await.map(drop).expect_err("no edge").code(),
         Some(Code::Forbidden)
     );
     let error = two.renew(&lease(NodeRole::Edge, Generation::ZERO)).await.expect_err("no edge");
     assert_eq!(error.code(), Some(Code::Forbidden));
-    assert!(world.core.heartbeats().snapshot().nodes.is_empty());
+    assert!(test_server.core.heartbeats().snapshot().nodes.is_empty());
 }
 
 #[tokio::test]
-async fn a_lease_is_noted_and_answered_with_the_newest_generation() {
-    let world = World::start().await;
-    let one = world.node(NODE_ONE);
+async fn lease_renewal_returns_latest_generation() {
+    let test_server = TestServer::start().await;
+    let one = test_server.node(NODE_ONE);
     let held = plan_of(&one, Generation::ZERO).await.generation;
     let answer = one.renew(&lease(NodeRole::Agent, held)).await.expect("renewed");
     assert_eq!((answer.generation, answer.cluster.as_str()), (held, "test-cluster"));
-    world.apply("registry.test/shop:1").await;
-    world.place(ONE).await;
+    test_server.apply("registry.test/shop:1").await;
+    test_server.place(ONE).await;
     assert!(one.renew(&lease(NodeRole::Agent, held)).await.expect("renewed").generation > held);
-    let nodes = world.owner().rows(routes::NODES, &[]).await.expect("nodes");
+    let nodes = test_server.owner().rows(routes::NODES, &[]).await.expect("nodes");
     let seen = nodes.iter().find(|node| node.name == name("one")).expect("listed");
     assert_eq!((seen.acknowledged, seen.state.as_str()), (Some(held), "active"));
     assert!(seen.last_seen.is_some() && seen.used.memory.bytes() > 0);
     assert!(nodes.iter().any(|node| node.name == name("two") && node.last_seen.is_none()));
     for state in ["active", "suspected"] {
-        world.clock.advance(limits::LEASE_RENEW_MAX);
-        assert_eq!(world.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].state, state);
+        test_server.clock.advance(limits::LEASE_RENEW_MAX);
+        assert_eq!(test_server.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].state, state);
     }
 }
 
 #[tokio::test]
-async fn a_report_is_accepted_once_and_only_about_the_nodes_own_instances() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let instance = world.place(ONE).await;
-    let head = world.core.head().event;
+async fn report_is_accepted_once_and_only_for_own_instances() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let instance = test_server.place(ONE).await;
+    let head = test_server.core.head().event;
     for node in [NODE_ONE, NODE_TWO] {
-        world.renew(node, NodeRole::Agent, Generation::ZERO).await;
+        test_server.renew(node, NodeRole::Agent, Generation::ZERO).await;
     }
-    let two = world.node(NODE_TWO);
+    let two = test_server.node(NODE_TWO);
     two.report(vec![ready(instance, 1)]).await.expect("of no use");
-    assert_eq!(world.core.head().event, head, "another node's instance does not change");
-    let one = world.node(NODE_ONE);
+    assert_eq!(test_server.core.head().event, head, "another node's instance does not change");
+    let one = test_server.node(NODE_ONE);
     let taken = one.report(vec![ready(instance, 1)]).await.expect("taken");
     assert_eq!(taken.accepted[&instance], 1);
     let again = one.report(vec![ready(instance, 1)]).await.expect("taken");
     assert_eq!(again, taken);
-    assert_eq!(world.core.head().event, head.next(), "a report sent twice is applied once");
+    assert_eq!(test_server.core.head().event, head.next(), "a report sent twice is applied once");
     let many = one.report((0..=limits::REPORT_BATCH as u64).map(|nth| ready(instance, nth)).collect()).await;
     assert_eq!(many.expect_err("too many").code(), Some(Code::TooMany));
 }
 
 #[tokio::test]
 async fn a_report_is_not_accepted_before_it_is_durable() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let instance = world.place(ONE).await;
-    world.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
-    world.log.hold();
-    let one = world.node(NODE_ONE);
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let instance = test_server.place(ONE).await;
+    test_server.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    test_server.log.hold();
+    let one = test_server.node(NODE_ONE);
     let sent = tokio::spawn(async move { one.report(vec![ready(instance, 1)]).await });
-    world.until_held().await;
+    test_server.until_held().await;
     assert!(!sent.is_finished(), "an agent forgets what is accepted");
-    world.log.release();
+    test_server.log.release();
     assert_eq!(soon("an answer", sent).await.expect("no panic").expect("taken").accepted[&instance], 1);
 }
 
 #[tokio::test]
-async fn nothing_is_pushed_to_a_node_that_is_ahead_of_this_log() {
-    let world = World::start().await;
-    let one = world.node(NODE_ONE);
-    let beyond = Generation::new(world.core.head().event.get() + 100);
+async fn no_plan_is_pushed_to_node_ahead_of_log() {
+    let test_server = TestServer::start().await;
+    let one = test_server.node(NODE_ONE);
+    let beyond = Generation::new(test_server.core.head().event.get() + 100);
     let error = one.agent_stream(beyond).await.map(drop).expect_err("ahead");
     assert_eq!(error.code(), Some(Code::Conflict));
     one.renew(&lease(NodeRole::Agent, beyond)).await.expect("a lease is only noted");
@@ -169,72 +169,72 @@ async fn nothing_is_pushed_to_a_node_that_is_ahead_of_this_log() {
 /// Only who sequences knows where the log ends: a follower lags, and must not take a node for one of another
 /// log.
 #[tokio::test]
-async fn a_server_that_does_not_lead_calls_no_node_ahead_of_the_log() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let one = world.node(NODE_ONE);
-    let beyond = Generation::new(world.core.head().event.get() + 2);
-    world.log.follow(true);
+async fn follower_does_not_flag_node_as_ahead_of_log() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let one = test_server.node(NODE_ONE);
+    let beyond = Generation::new(test_server.core.head().event.get() + 2);
+    test_server.log.follow(true);
     let error = one.edge_stream(beyond).await.map(drop).expect_err("it has to catch up first");
     assert_eq!(error.code(), Some(Code::Unavailable));
-    world.log.follow(false);
-    while world.core.head().event.get() <= beyond.get() {
-        world.owner().order(routes::NODE_DRAIN, &[&"two"], world.id()).await.expect("drained");
-        world.owner().order(routes::NODE_ACTIVATE, &[&"two"], world.id()).await.expect("active");
+    test_server.log.follow(false);
+    while test_server.core.head().event.get() <= beyond.get() {
+        test_server.owner().order(routes::NODE_DRAIN, &[&"two"], test_server.id()).await.expect("drained");
+        test_server.owner().order(routes::NODE_ACTIVATE, &[&"two"], test_server.id()).await.expect("active");
     }
     one.edge_stream(beyond).await.map(drop).expect("the plan is one of this log");
 }
 
 #[tokio::test]
-async fn a_log_that_grows_past_a_nodes_plan_is_still_older_than_what_runs() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let one = world.node(NODE_ONE);
-    let beyond = Generation::new(world.core.head().event.get() + 2);
+async fn node_stays_ahead_when_log_passes_its_generation() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let one = test_server.node(NODE_ONE);
+    let beyond = Generation::new(test_server.core.head().event.get() + 2);
     one.renew(&lease(NodeRole::Edge, beyond)).await.expect("a lease is only noted");
-    while world.core.head().event.get() <= beyond.get() {
-        world.owner().order(routes::NODE_DRAIN, &[&"two"], world.id()).await.expect("drained");
-        world.owner().order(routes::NODE_ACTIVATE, &[&"two"], world.id()).await.expect("active");
+    while test_server.core.head().event.get() <= beyond.get() {
+        test_server.owner().order(routes::NODE_DRAIN, &[&"two"], test_server.id()).await.expect("drained");
+        test_server.owner().order(routes::NODE_ACTIVATE, &[&"two"], test_server.id()).await.expect("active");
     }
     // The same plan again, and a newer number of that other log: neither is of this one.
-    for held in [beyond, Generation::new(world.core.head().event.get())] {
+    for held in [beyond, Generation::new(test_server.core.head().event.get())] {
         one.renew(&lease(NodeRole::Edge, held)).await.expect("noted");
-        let edge = world.core.heartbeats().snapshot().nodes[&ONE].edge.clone().expect("heard of");
+        let edge = test_server.core.heartbeats().snapshot().nodes[&ONE].edge.clone().expect("heard of");
         assert_eq!(edge.generation, Generation::ZERO, "it acknowledges nothing of this log");
         let error = one.edge_stream(held).await.map(drop).expect_err("the node is ahead");
         assert_eq!(error.code(), Some(Code::Conflict));
         assert_eq!(one.report(Vec::new()).await.expect_err("refused").code(), Some(Code::Conflict));
     }
-    world.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
-    world.node(NODE_TWO).report(Vec::new()).await.expect("another node is not concerned");
+    test_server.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
+    test_server.node(NODE_TWO).report(Vec::new()).await.expect("another node is not concerned");
 }
 
 #[tokio::test]
-async fn nothing_is_accepted_of_a_node_before_it_has_said_which_plan_it_holds() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let instance = world.place(ONE).await;
-    let (one, head) = (world.node(NODE_ONE), world.core.head().event);
+async fn reports_are_rejected_until_node_declares_its_plan() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let instance = test_server.place(ONE).await;
+    let (one, head) = (test_server.node(NODE_ONE), test_server.core.head().event);
     let error = one.report(vec![ready(instance, 1)]).await.expect_err("it may be of another log");
     assert_eq!(error.code(), Some(Code::Unavailable));
-    world.renew(NODE_ONE, NodeRole::Edge, Generation::ZERO).await;
+    test_server.renew(NODE_ONE, NodeRole::Edge, Generation::ZERO).await;
     let error = one.report(vec![ready(instance, 1)]).await.expect_err("that was the edge");
     assert_eq!(error.code(), Some(Code::Unavailable));
-    assert_eq!(world.core.head().event, head);
+    assert_eq!(test_server.core.head().event, head);
     plan_of(&one, Generation::ZERO).await;
     one.report(vec![ready(instance, 1)]).await.expect("taken");
 }
 
 #[tokio::test]
-async fn a_stream_that_is_refused_takes_nothing_from_the_one_that_is_open() {
-    let world = World::with_streams(8, 1).await;
-    world.apply("registry.test/shop:1").await;
-    let one = world.node(NODE_ONE);
+async fn rejected_stream_does_not_disturb_open_stream() {
+    let test_server = TestServer::with_streams(8, 1).await;
+    test_server.apply("registry.test/shop:1").await;
+    let one = test_server.node(NODE_ONE);
     let mut open = Box::pin(one.agent_stream(Generation::ZERO).await.expect("a stream"));
     soon("a plan", open.next()).await.expect("goes on").expect("a plan");
     let refused = one.agent_stream(Generation::ZERO).await.map(drop).expect_err("one too many");
     assert_eq!(refused.code(), Some(Code::StreamLimit));
-    let instance = world.place(ONE).await;
+    let instance = test_server.place(ONE).await;
     let NodeMessage::Plan(plan) = soon("a plan", open.next()).await.expect("goes on").expect("a plan") else {
         panic!("no plan");
     };
@@ -243,9 +243,14 @@ async fn a_stream_that_is_refused_takes_nothing_from_the_one_that_is_open() {
 
 #[tokio::test]
 async fn a_nodes_long_poll_ends_with_its_credential() {
-    let world = World::start().await;
+    let test_server = TestServer::start().await;
     let ask = JoinTokenRequest { expires_in: DurationMs::from_secs(600) };
-    let join = world.owner().write(routes::JOIN_TOKENS, &[], world.id(), &ask).await.expect("made").result;
+    let join = test_server
+        .owner()
+        .write(routes::JOIN_TOKENS, &[], test_server.id(), &ask)
+        .await
+        .expect("made")
+        .result;
     let request = EnrolRequest {
         host_networks: None,
         join_token: join.secret.expect("a secret"),
@@ -255,26 +260,26 @@ async fn a_nodes_long_poll_ends_with_its_credential() {
         labels: Default::default(),
         credential: None,
     };
-    let enrolled = NodeClient::enrol(&world.url(), world.id(), &request).await.expect("enrolled");
-    let held = plan_of(&world.node(&enrolled.credential), Generation::ZERO).await.generation;
+    let enrolled = NodeClient::enrol(&test_server.url(), test_server.id(), &request).await.expect("enrolled");
+    let held = plan_of(&test_server.node(&enrolled.credential), Generation::ZERO).await.generation;
     let path = format!("{}?after={held}&poll=true", holdfast_api::routes::AGENT_STREAM.path());
-    let waiting = tokio::spawn(problem(world.bare("GET", &path).bearer_auth(&enrolled.credential)));
-    let state = world.core.state();
+    let waiting = tokio::spawn(problem(test_server.bare("GET", &path).bearer_auth(&enrolled.credential)));
+    let state = test_server.core.state();
     let credential = state.tokens.iter().find(|(_, token)| token.node == Some(enrolled.node));
     let credential = *credential.expect("there is one").0;
-    world.until_node_streams(1).await;
-    world.owner().order(routes::TOKEN_REVOKE, &[&credential], world.id()).await.expect("revoked");
+    test_server.until_node_streams(1).await;
+    test_server.owner().order(routes::TOKEN_REVOKE, &[&credential], test_server.id()).await.expect("revoked");
     let (status, ended) = soon("an answer", waiting).await.expect("no panic");
     assert_eq!((status, ended.code), (401, Code::Unauthenticated));
 }
 
 #[tokio::test]
-async fn a_machine_becomes_a_node_once_for_each_join_token() {
-    let world = World::start().await;
+async fn join_token_enrolls_one_node() {
+    let test_server = TestServer::start().await;
     let ask = JoinTokenRequest { expires_in: DurationMs::from_secs(600) };
-    let join = world
+    let join = test_server
         .owner()
-        .write(routes::JOIN_TOKENS, &[], world.id(), &ask)
+        .write(routes::JOIN_TOKENS, &[], test_server.id(), &ask)
         .await
         .expect("made")
         .result
@@ -289,38 +294,51 @@ async fn a_machine_becomes_a_node_once_for_each_join_token() {
         labels: Default::default(),
         credential: None,
     };
-    let id = world.id();
-    let enrolled = NodeClient::enrol(&world.url(), id, &request("three")).await.expect("enrolled");
+    let id = test_server.id();
+    let enrolled = NodeClient::enrol(&test_server.url(), id, &request("three")).await.expect("enrolled");
     assert_eq!(enrolled.cluster, "test-cluster");
     let node: NodeId = enrolled.node;
-    let plan = plan_of(&world.node(&enrolled.credential), Generation::ZERO).await;
+    let plan = plan_of(&test_server.node(&enrolled.credential), Generation::ZERO).await;
     assert_eq!(plan.node, node);
-    let again = NodeClient::enrol(&world.url(), id, &request("three")).await.expect_err("given once");
+    let again = NodeClient::enrol(&test_server.url(), id, &request("three")).await.expect_err("given once");
     let ClientError::Problem(again) = again else { panic!("{again}") };
     assert_eq!((again.code, again.outcome), (Code::Conflict, holdfast_api::Outcome::Executed));
-    let second = NodeClient::enrol(&world.url(), world.id(), &request("four")).await.expect_err("used up");
+    let second =
+        NodeClient::enrol(&test_server.url(), test_server.id(), &request("four")).await.expect_err("used up");
     assert_eq!(second.code(), Some(Code::Unauthenticated));
     let person = EnrolRequest { join_token: OWNER.into(), ..request("five") };
-    let person = NodeClient::enrol(&world.url(), world.id(), &person).await.expect_err("no join token");
+    let person =
+        NodeClient::enrol(&test_server.url(), test_server.id(), &person).await.expect_err("no join token");
     assert_eq!(person.code(), Some(Code::Unauthenticated));
-    let drained = world.owner().order(routes::NODE_DRAIN, &[&"three"], world.id()).await.expect("drained");
+    let drained =
+        test_server.owner().order(routes::NODE_DRAIN, &[&"three"], test_server.id()).await.expect("drained");
     assert_eq!(drained.result.node, Some(node));
-    let repeated =
-        world.owner().order(routes::NODE_DRAIN, &[&node.to_string()], world.id()).await.expect("executed");
+    let repeated = test_server
+        .owner()
+        .order(routes::NODE_DRAIN, &[&node.to_string()], test_server.id())
+        .await
+        .expect("executed");
     assert!(repeated.result.unchanged.is_some());
-    world.owner().order(routes::NODE_ACTIVATE, &[&"three"], world.id()).await.expect("active");
+    test_server.owner().order(routes::NODE_ACTIVATE, &[&"three"], test_server.id()).await.expect("active");
     assert_eq!(
-        world.owner().order(routes::NODE_DRAIN, &[&"nine"], world.id()).await.expect_err("none").code(),
+        test_server
+            .owner()
+            .order(routes::NODE_DRAIN, &[&"nine"], test_server.id())
+            .await
+            .expect_err("none")
+            .code(),
         Some(Code::NotFound)
     );
 }
 
 #[tokio::test]
-async fn the_join_secret_of_a_member_makes_no_node_and_opens_nothing() {
-    let world = World::start().await;
+async fn member_join_secret_cannot_enroll_or_authenticate() {
+    let test_server = TestServer::start().await;
     let token = NewToken { name: name("join"), hash: Secret::from_text("hf_member").hash(), expires: None };
-    let made =
-        world.core.submit(Command::Cluster(ClusterCommand::CreateJoin { token }), Actor::System, None).await;
+    let made = test_server
+        .core
+        .submit(Command::Cluster(ClusterCommand::CreateJoin { token }), Actor::System, None)
+        .await;
     assert!(matches!(made, Answer::Executed { .. }), "{made:?}");
     let request = EnrolRequest {
         host_networks: None,
@@ -331,12 +349,14 @@ async fn the_join_secret_of_a_member_makes_no_node_and_opens_nothing() {
         labels: Default::default(),
         credential: None,
     };
-    let refused = NodeClient::enrol(&world.url(), world.id(), &request).await.expect_err("for members only");
+    let refused = NodeClient::enrol(&test_server.url(), test_server.id(), &request)
+        .await
+        .expect_err("for members only");
     assert_eq!(refused.code(), Some(Code::Unauthenticated));
     assert_eq!(
-        world.client("hf_member").read(routes::WHOAMI, &[]).await.expect_err("no person").code(),
+        test_server.client("hf_member").read(routes::WHOAMI, &[]).await.expect_err("no person").code(),
         Some(Code::Forbidden)
     );
-    let listed = world.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
+    let listed = test_server.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
     assert!(listed.iter().all(|row| row.name.as_str() != "join"), "{listed:?}");
 }

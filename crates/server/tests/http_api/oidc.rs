@@ -2,8 +2,8 @@
 //! by the tests of the whole binary.
 
 use crate::http_api::{
-    issuer::{Issuer, Mistake, said},
-    world::*,
+    fake_oidc_provider::{Issuer, Mistake, said},
+    test_server::*,
 };
 use holdfast_api::{
     AuditQuery, AuditRow, AuditType, ClientError, Code, LoginRequest, Password, PersonIdentity,
@@ -17,8 +17,8 @@ use reqwest::{Response, StatusCode, header::HeaderMap};
 const PASSWORD: &str = "tables of green rain";
 const SUBJECT: &str = "248289761001";
 
-struct Scene {
-    world: World,
+struct OidcFixture {
+    test_server: TestServer,
     issuer: Issuer,
 }
 
@@ -56,7 +56,7 @@ fn cookies(answer: &Response) -> Vec<String> {
     lines.map(|line| line.to_str().expect("text").to_owned()).collect()
 }
 
-impl Scene {
+impl OidcFixture {
     async fn new() -> Self {
         Self::at("http://127.0.0.1:7070").await
     }
@@ -66,26 +66,33 @@ impl Scene {
         let issuer = Issuer::start(START.as_ms()).await;
         let providers = Some(Settings { url: url.into(), providers: vec![issuer.provider()] });
         let options = Options { providers, ..Options::default() };
-        let world = World::audited_with(&holdfast_rt::SimDisk::new(1), options).await;
-        let scene = Self { world, issuer };
-        scene.add("ann", None).await;
-        scene.link("ann", SUBJECT).await.expect("linked");
-        scene
+        let test_server = TestServer::audited_with(&holdfast_rt::SimDisk::new(1), options).await;
+        let fixture = Self { test_server, issuer };
+        fixture.add("ann", None).await;
+        fixture.link("ann", SUBJECT).await.expect("linked");
+        fixture
     }
 
     async fn add(&self, called: &str, password: Option<&str>) {
         let password = password.map(Password::new);
         let request = PersonRequest { name: name(called), role: TokenRole::Developer, password };
-        self.world.owner().write(routes::MEMBER_ADD, &[], self.world.id(), &request).await.expect("added");
+        self.test_server
+            .owner()
+            .write(routes::MEMBER_ADD, &[], self.test_server.id(), &request)
+            .await
+            .expect("added");
     }
 
     async fn link(&self, called: &str, subject: &str) -> Result<holdfast_api::Receipt, ClientError> {
         let identity = PersonIdentity { issuer: self.issuer.url(), subject: subject.into() };
-        self.world.owner().write(routes::MEMBER_LINK, &[&name(called)], self.world.id(), &identity).await
+        self.test_server
+            .owner()
+            .write(routes::MEMBER_LINK, &[&name(called)], self.test_server.id(), &identity)
+            .await
     }
 
     fn get(&self, path: &str) -> reqwest::RequestBuilder {
-        unmoved().get(format!("{}{path}", self.world.url()))
+        unmoved().get(format!("{}{path}", self.test_server.url()))
     }
 
     async fn begin(&self) -> Sent {
@@ -121,8 +128,8 @@ impl Scene {
     }
 
     async fn status_of(&self, session: &HeaderMap) -> u16 {
-        let asked = self.world.bare("GET", routes::WHOAMI.path()).headers(session.clone());
-        asked.send().await.expect("an answer").status().as_u16()
+        let request = self.test_server.bare("GET", routes::WHOAMI.path()).headers(session.clone());
+        request.send().await.expect("an answer").status().as_u16()
     }
 }
 
@@ -140,17 +147,24 @@ async fn seen(answer: Response) -> Seen {
 }
 
 #[tokio::test]
-async fn a_linked_member_logs_in_and_goes_on_to_where_it_wanted() {
-    let scene = Scene::new().await;
-    let page = scene.get("/login?to=%2Fnodes").send().await.expect("an answer").text().await.expect("text");
+async fn linked_user_logs_in_and_returns_to_target() {
+    let fixture = OidcFixture::new().await;
+    let page = fixture.get("/login?to=%2Fnodes").send().await.expect("an answer").text().await.expect("text");
     assert!(page.contains("href=\"/login/corp?to=%2Fnodes\">Log in with Test Issuer</a>"), "{page}");
-    let head = scene.world.core.head().event;
-    let sent = scene.begin().await;
-    let asked = sent.place.split_once('?').expect("a query").1;
-    assert_eq!(said(asked, "redirect_uri").as_deref(), Some("http://127.0.0.1:7070/login/corp/callback"));
-    assert_eq!(said(asked, "of").as_deref(), Some("test"), "what the provider's own place says is kept");
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    let request = scene.get(&format!("/login/corp/callback?{query}")).header("cookie", &sent.cookie);
+    let head = fixture.test_server.core.head().event;
+    let sent = fixture.begin().await;
+    let query_string = sent.place.split_once('?').expect("a query").1;
+    assert_eq!(
+        said(query_string, "redirect_uri").as_deref(),
+        Some("http://127.0.0.1:7070/login/corp/callback")
+    );
+    assert_eq!(
+        said(query_string, "of").as_deref(),
+        Some("test"),
+        "what the provider's own place says is kept"
+    );
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    let request = fixture.get(&format!("/login/corp/callback?{query}")).header("cookie", &sent.cookie);
     let answer = request.send().await.expect("an answer");
     let refresh = answer.headers()["refresh"].to_str().expect("text");
     assert!(
@@ -159,28 +173,28 @@ async fn a_linked_member_logs_in_and_goes_on_to_where_it_wanted() {
     );
     assert!(cookies(&answer).iter().any(|line| line.starts_with("holdfast-login=; ")), "taken back");
     let session = seen(answer).await.session.expect("a session");
-    let who = scene.world.bare("GET", routes::WHOAMI.path()).headers(session.clone()).send().await;
+    let who = fixture.test_server.bare("GET", routes::WHOAMI.path()).headers(session.clone()).send().await;
     let who: holdfast_api::Whoami = who.expect("an answer").json().await.expect("JSON");
     assert_eq!((who.role, who.member, who.token), (TokenRole::Developer, Some(name("ann")), None));
-    assert_eq!(scene.world.core.head().event, head, "a login is nothing for the log");
-    let page = scene.get("/").headers(session.clone()).send().await.expect("an answer");
+    assert_eq!(fixture.test_server.core.head().event, head, "a login is nothing for the log");
+    let page = fixture.get("/").headers(session.clone()).send().await.expect("an answer");
     assert_eq!(page.status(), StatusCode::OK);
-    let own = scene.get("/members").headers(session.clone()).send().await.expect("an answer");
+    let own = fixture.get("/members").headers(session.clone()).send().await.expect("an answer");
     let own = own.text().await.expect("text");
     assert!(own.contains("as ann, with a password or a login provider"), "{own}");
     assert!(own.contains("own-token-login"), "a token for the command line: {own}");
-    let keys = scene.issuer.asked_for_keys();
-    assert!(scene.log_in(SUBJECT).await.session.is_some());
-    assert_eq!(scene.issuer.asked_for_keys(), keys, "what the provider said is kept for a while");
-    scene.world.clock.advance(holdfast_server::PROVIDER_KEPT);
-    scene.begin().await;
-    assert_eq!(scene.issuer.asked_for_keys(), keys + 1, "and no longer");
+    let keys = fixture.issuer.asked_for_keys();
+    assert!(fixture.log_in(SUBJECT).await.session.is_some());
+    assert_eq!(fixture.issuer.asked_for_keys(), keys, "what the provider said is kept for a while");
+    fixture.test_server.clock.advance(holdfast_server::PROVIDER_CACHE_TTL);
+    fixture.begin().await;
+    assert_eq!(fixture.issuer.asked_for_keys(), keys + 1, "and no longer");
 }
 
 #[tokio::test]
-async fn what_the_provider_says_must_hold() {
+async fn rejects_invalid_provider_token_responses() {
     use Mistake::*;
-    let scene = Scene::new().await;
+    let fixture = OidcFixture::new().await;
     for (mistake, code) in [
         (WrongNonce, Code::LoginRefused),
         (NoNonce, Code::LoginRefused),
@@ -200,172 +214,172 @@ async fn what_the_provider_says_must_hold() {
         (NoToken, Code::ProviderUnavailable),
         (HugeToken, Code::ProviderUnavailable),
     ] {
-        let sent = scene.begin().await;
-        let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-        scene.issuer.makes(mistake);
-        let seen = scene.back(&sent.cookie, &query).await;
-        scene.issuer.makes(None);
+        let sent = fixture.begin().await;
+        let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+        fixture.issuer.makes(mistake);
+        let seen = fixture.back(&sent.cookie, &query).await;
+        fixture.issuer.makes(None);
         eprintln!("{mistake:?}: {}", seen.status);
         seen.is_refused_as(code);
-        scene.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
+        fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
     }
-    assert!(scene.log_in(SUBJECT).await.session.is_some(), "and what does is taken");
+    assert!(fixture.log_in(SUBJECT).await.session.is_some(), "and what does is taken");
 }
 
 #[tokio::test]
-async fn new_keys_of_the_provider_are_fetched_once_when_they_are_met() {
-    let scene = Scene::new().await;
-    assert!(scene.log_in(SUBJECT).await.session.is_some());
-    let keys = scene.issuer.asked_for_keys();
-    scene.issuer.rotate();
-    assert!(scene.log_in(SUBJECT).await.session.is_some());
-    assert_eq!(scene.issuer.asked_for_keys(), keys + 1);
-    let sent = scene.begin().await;
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    scene.issuer.makes(Mistake::UnknownKey);
-    scene.back(&sent.cookie, &query).await.is_refused_as(Code::LoginRefused);
-    assert_eq!(scene.issuer.asked_for_keys(), keys + 2);
+async fn rotated_provider_keys_are_fetched_once() {
+    let fixture = OidcFixture::new().await;
+    assert!(fixture.log_in(SUBJECT).await.session.is_some());
+    let keys = fixture.issuer.asked_for_keys();
+    fixture.issuer.rotate();
+    assert!(fixture.log_in(SUBJECT).await.session.is_some());
+    assert_eq!(fixture.issuer.asked_for_keys(), keys + 1);
+    let sent = fixture.begin().await;
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    fixture.issuer.makes(Mistake::UnknownKey);
+    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginRefused);
+    assert_eq!(fixture.issuer.asked_for_keys(), keys + 2);
 }
 
 #[tokio::test]
-async fn a_login_comes_back_once_to_the_browser_that_began_it() {
-    let scene = Scene::new().await;
-    let (one, other) = (scene.begin().await, scene.begin().await);
-    let query = scene.issuer.logs_in(&one.place, SUBJECT);
-    scene.back(&other.cookie, &query).await.is_refused_as(Code::LoginExpired);
-    assert!(scene.back(&one.cookie, &query).await.session.is_some(), "whoever else tried to bring it");
-    scene.back(&one.cookie, &query).await.is_refused_as(Code::LoginExpired);
+async fn callback_is_single_use_and_bound_to_browser() {
+    let fixture = OidcFixture::new().await;
+    let (one, other) = (fixture.begin().await, fixture.begin().await);
+    let query = fixture.issuer.logs_in(&one.place, SUBJECT);
+    fixture.back(&other.cookie, &query).await.is_refused_as(Code::LoginExpired);
+    assert!(fixture.back(&one.cookie, &query).await.session.is_some(), "whoever else tried to bring it");
+    fixture.back(&one.cookie, &query).await.is_refused_as(Code::LoginExpired);
     let sent = other;
     for query in ["", "state=made-up&code=x", "state=a&state=b", "error=access_denied"] {
-        scene.back(&sent.cookie, query).await.is_refused_as(Code::LoginExpired);
+        fixture.back(&sent.cookie, query).await.is_refused_as(Code::LoginExpired);
     }
-    let sent = scene.begin().await;
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    scene.back("", &query).await.is_refused_as(Code::LoginExpired);
-    let sent = scene.begin().await;
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    scene.world.clock.advance(holdfast_server::LOGIN_PENDING);
-    scene.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
+    let sent = fixture.begin().await;
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    fixture.back("", &query).await.is_refused_as(Code::LoginExpired);
+    let sent = fixture.begin().await;
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    fixture.test_server.clock.advance(holdfast_server::OIDC_LOGIN_TIMEOUT);
+    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
 }
 
 #[tokio::test]
-async fn a_refusal_of_the_provider_and_an_answer_of_another_are_told() {
-    let scene = Scene::new().await;
-    let sent = scene.begin().await;
+async fn rejects_provider_error_and_issuer_mismatch() {
+    let fixture = OidcFixture::new().await;
+    let sent = fixture.begin().await;
     let state = said(sent.place.split_once('?').expect("a query").1, "state").expect("a state");
     let denied = format!("error=access_denied&error_description=%3Cb%3Eno%0Ano&state={state}");
-    let seen = scene.back(&sent.cookie, &denied).await;
+    let seen = fixture.back(&sent.cookie, &denied).await;
     seen.is_refused_as(Code::LoginRefused);
     assert!(seen.page.contains("access_denied &lt;b&gt;nono"), "{}", seen.page);
-    let sent = scene.begin().await;
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
+    let sent = fixture.begin().await;
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
     let of_another = format!("{query}&iss=https%3A%2F%2Fanother.example");
-    scene.back(&sent.cookie, &of_another).await.is_refused_as(Code::LoginRefused);
-    let sent = scene.begin().await;
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    let (_, iss) = scene
+    fixture.back(&sent.cookie, &of_another).await.is_refused_as(Code::LoginRefused);
+    let sent = fixture.begin().await;
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    let (_, iss) = fixture
         .issuer
         .url()
         .split_once(':')
         .map(|(a, b)| (a.to_owned(), b.replace('/', "%2F")))
         .expect("a URL");
     let own = format!("{query}&iss=http%3A{}", iss.replace(':', "%3A"));
-    assert!(scene.back(&sent.cookie, &own).await.session.is_some());
+    assert!(fixture.back(&sent.cookie, &own).await.session.is_some());
 }
 
 #[tokio::test]
-async fn who_is_linked_to_nobody_is_told_how_to_be_and_an_address_links_nobody() {
-    let scene = Scene::new().await;
+async fn unlinked_subject_gets_hint_and_email_does_not_link() {
+    let fixture = OidcFixture::new().await;
     // The provider says the same name and address of everybody; neither is looked at.
-    let seen = scene.log_in("o'stranger").await;
+    let seen = fixture.log_in("o'stranger").await;
     seen.is_refused_as(Code::LoginUnlinked);
     let hint = format!(
         "holdfast members link NAME --issuer {} --subject &#39;o&#39;\\&#39;&#39;stranger&#39;",
-        scene.issuer.url()
+        fixture.issuer.url()
     );
     let page = seen.page.replace("&apos;", "&#39;").replace('\'', "&#39;");
     assert!(page.contains(&hint), "{hint} in {page}");
-    scene.add("bea", Some(PASSWORD)).await;
-    let taken = scene.link("bea", SUBJECT).await.expect_err("ann's");
+    fixture.add("bea", Some(PASSWORD)).await;
+    let taken = fixture.link("bea", SUBJECT).await.expect_err("ann's");
     assert_eq!(taken.code(), Some(Code::Conflict));
     let elsewhere = PersonIdentity { issuer: "https://another.example".into(), subject: "o'stranger".into() };
-    scene
-        .world
+    fixture
+        .test_server
         .owner()
-        .write(routes::MEMBER_LINK, &[&name("bea")], scene.world.id(), &elsewhere)
+        .write(routes::MEMBER_LINK, &[&name("bea")], fixture.test_server.id(), &elsewhere)
         .await
         .expect("linked");
-    scene.log_in("o'stranger").await.is_refused_as(Code::LoginUnlinked);
-    scene.link("bea", "o'stranger").await.expect("linked");
-    assert!(scene.log_in("o'stranger").await.session.is_some());
-    let rows = scene.world.owner().rows(routes::MEMBERS, &[]).await.expect("members");
+    fixture.log_in("o'stranger").await.is_refused_as(Code::LoginUnlinked);
+    fixture.link("bea", "o'stranger").await.expect("linked");
+    assert!(fixture.log_in("o'stranger").await.session.is_some());
+    let rows = fixture.test_server.owner().rows(routes::MEMBERS, &[]).await.expect("members");
     let row = |called| rows.iter().find(|row| row.name == name(called)).expect("listed");
     assert_eq!((row("ann").password, row("bea").password), (false, true));
     assert_eq!(row("ann").identity.as_ref().map(|linked| linked.subject.as_str()), Some(SUBJECT));
 }
 
 #[tokio::test]
-async fn what_was_opened_ends_with_the_link_and_the_member_and_nothing_else_opens_without_a_password() {
-    let scene = Scene::new().await;
-    let (owner, world) = (scene.world.owner(), &scene.world);
-    let session = scene.log_in(SUBJECT).await.session.expect("a session");
-    assert_eq!(scene.status_of(&session).await, 200);
+async fn session_ends_on_unlink_or_removal_and_password_fails() {
+    let fixture = OidcFixture::new().await;
+    let (owner, test_server) = (fixture.test_server.owner(), &fixture.test_server);
+    let session = fixture.log_in(SUBJECT).await.session.expect("a session");
+    assert_eq!(fixture.status_of(&session).await, 200);
     for password in ["", "anything at all"] {
         let request = LoginRequest { name: "ann".into(), password: Password::new(password) };
-        let refused = world.client("").login(&request, None).await.expect_err("she has none");
+        let refused = test_server.client("").login(&request, None).await.expect_err("she has none");
         assert_eq!(refused.code(), Some(Code::Unauthenticated));
     }
-    owner.order(routes::MEMBER_UNLINK, &[&name("ann")], world.id()).await.expect("unlinked");
-    assert_eq!(scene.status_of(&session).await, 401);
-    scene.log_in(SUBJECT).await.is_refused_as(Code::LoginUnlinked);
-    scene.link("ann", SUBJECT).await.expect("linked");
-    assert_eq!(scene.status_of(&session).await, 401, "another link opens no old session");
-    let session = scene.log_in(SUBJECT).await.session.expect("a session");
+    owner.order(routes::MEMBER_UNLINK, &[&name("ann")], test_server.id()).await.expect("unlinked");
+    assert_eq!(fixture.status_of(&session).await, 401);
+    fixture.log_in(SUBJECT).await.is_refused_as(Code::LoginUnlinked);
+    fixture.link("ann", SUBJECT).await.expect("linked");
+    assert_eq!(fixture.status_of(&session).await, 401, "another link opens no old session");
+    let session = fixture.log_in(SUBJECT).await.session.expect("a session");
     // Removed while the provider is asked.
-    let sent = scene.begin().await;
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    owner.order(routes::MEMBER_REMOVE, &[&name("ann")], world.id()).await.expect("removed");
-    scene.back(&sent.cookie, &query).await.is_refused_as(Code::LoginUnlinked);
-    assert_eq!(scene.status_of(&session).await, 401);
+    let sent = fixture.begin().await;
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    owner.order(routes::MEMBER_REMOVE, &[&name("ann")], test_server.id()).await.expect("removed");
+    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginUnlinked);
+    assert_eq!(fixture.status_of(&session).await, 401);
     // Another user gets the name, but not the identity.
-    scene.add("ann", None).await;
-    scene.log_in(SUBJECT).await.is_refused_as(Code::LoginUnlinked);
+    fixture.add("ann", None).await;
+    fixture.log_in(SUBJECT).await.is_refused_as(Code::LoginUnlinked);
 }
 
 #[tokio::test]
-async fn a_browser_has_one_session_whatever_its_login() {
-    let scene = Scene::new().await;
-    let (first, elsewhere) = (scene.log_in(SUBJECT).await, scene.log_in(SUBJECT).await);
+async fn browser_has_one_session_across_login_methods() {
+    let fixture = OidcFixture::new().await;
+    let (first, elsewhere) = (fixture.log_in(SUBJECT).await, fixture.log_in(SUBJECT).await);
     let (first, elsewhere) = (first.session.expect("a session"), elsewhere.session.expect("a session"));
     // Coming back from another site, a browser shows the cookie of the login and not that of the session.
-    let sent = scene.begin_with(&first).await;
-    scene.back(&sent.cookie, "error=access_denied").await.is_refused_as(Code::LoginExpired);
-    assert_eq!(scene.status_of(&first).await, 200, "who does not come in again is not thrown out");
-    let sent = scene.begin_with(&first).await;
-    assert!(sent.place.ends_with("&prompt=login") && !scene.begin().await.place.contains("prompt="));
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    let second = scene.back(&sent.cookie, &query).await.session.expect("a session");
+    let sent = fixture.begin_with(&first).await;
+    fixture.back(&sent.cookie, "error=access_denied").await.is_refused_as(Code::LoginExpired);
+    assert_eq!(fixture.status_of(&first).await, 200, "who does not come in again is not thrown out");
+    let sent = fixture.begin_with(&first).await;
+    assert!(sent.place.ends_with("&prompt=login") && !fixture.begin().await.place.contains("prompt="));
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    let second = fixture.back(&sent.cookie, &query).await.session.expect("a session");
     let all = [&first, &second, &elsewhere];
-    let mut told = Vec::new();
+    let mut statuses = Vec::new();
     for session in all {
-        told.push(scene.status_of(session).await);
+        statuses.push(fixture.status_of(session).await);
     }
-    assert_eq!(told, [401, 200, 200], "the browser's last one, and another browser's");
+    assert_eq!(statuses, [401, 200, 200], "the browser's last one, and another browser's");
     let mut opened = vec![second, elsewhere];
-    for _ in 0..holdfast_server::SESSIONS_OF_ONE {
-        scene.world.clock.advance(DurationMs::from_ms(1));
-        opened.push(scene.log_in(SUBJECT).await.session.expect("a session"));
+    for _ in 0..holdfast_server::SESSIONS_PER_PRINCIPAL_MAX {
+        fixture.test_server.clock.advance(DurationMs::from_ms(1));
+        opened.push(fixture.log_in(SUBJECT).await.session.expect("a session"));
     }
-    assert_eq!(scene.status_of(&opened[0]).await, 401, "one person has a bounded number of them");
-    assert_eq!(scene.status_of(opened.last().expect("some")).await, 200);
+    assert_eq!(fixture.status_of(&opened[0]).await, 401, "one person has a bounded number of them");
+    assert_eq!(fixture.status_of(opened.last().expect("some")).await, 200);
 }
 
 #[tokio::test]
-async fn what_became_of_each_login_is_in_the_audit_without_its_secrets() {
-    let scene = Scene::new().await;
+async fn login_outcomes_are_audited_without_secrets() {
+    let fixture = OidcFixture::new().await;
     let row_of = async |code: Option<Code>| {
-        let rows = scene
-            .world
+        let rows = fixture
+            .test_server
             .owner()
             .read_with(routes::AUDIT, &[], &AuditQuery::default())
             .await
@@ -386,58 +400,63 @@ async fn what_became_of_each_login_is_in_the_audit_without_its_secrets() {
         }
     };
     let (callback, begun) = ("/login/corp/callback", "/login/corp");
-    scene.log_in("stranger").await.is_refused_as(Code::LoginUnlinked);
+    fixture.log_in("stranger").await.is_refused_as(Code::LoginUnlinked);
     let row = row_of(Some(Code::LoginUnlinked)).await;
     is(&row, AuditType::Denied, callback);
     assert_eq!((row.actor.as_str(), row.outcome), ("nobody", holdfast_api::Outcome::NotExecuted));
-    let told = serde_json::json!({ "issuer": scene.issuer.url(), "subject": "stranger" });
-    assert_eq!(row.request.body, Some(told), "whom the provider vouched for");
-    let sent = scene.begin().await;
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    scene.issuer.makes(Mistake::WrongNonce);
-    scene.back(&sent.cookie, &query).await.is_refused_as(Code::LoginRefused);
+    let identity = serde_json::json!({ "issuer": fixture.issuer.url(), "subject": "stranger" });
+    assert_eq!(row.request.body, Some(identity), "whom the provider vouched for");
+    let sent = fixture.begin().await;
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    fixture.issuer.makes(Mistake::WrongNonce);
+    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginRefused);
     let row = row_of(Some(Code::LoginRefused)).await;
     is(&row, AuditType::Denied, callback);
     assert!(row.reason.contains("is for another login") && row.request.body.is_none(), "{row:?}");
-    scene.issuer.makes(Mistake::None);
-    scene.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
+    fixture.issuer.makes(Mistake::None);
+    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
     is(&row_of(Some(Code::LoginExpired)).await, AuditType::Denied, callback);
-    assert!(scene.log_in(SUBJECT).await.session.is_some());
+    assert!(fixture.log_in(SUBJECT).await.session.is_some());
     let row = row_of(None).await;
     is(&row, AuditType::Executed, callback);
-    let ann = scene.world.owner().rows(routes::MEMBERS, &[]).await.expect("members").remove(0);
+    let ann = fixture.test_server.owner().rows(routes::MEMBERS, &[]).await.expect("members").remove(0);
     assert_eq!(row.actor, ann.id.to_string());
-    let crossed = scene.get("/login/corp").header("sec-fetch-site", "cross-site");
+    let crossed = fixture.get("/login/corp").header("sec-fetch-site", "cross-site");
     seen(crossed.send().await.expect("an answer")).await.is_refused_as(Code::Forbidden);
     is(&row_of(Some(Code::Forbidden)).await, AuditType::Denied, begun);
-    scene.issuer.makes(Mistake::Down);
-    scene.world.clock.advance(holdfast_server::PROVIDER_KEPT);
-    scene.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
+    fixture.issuer.makes(Mistake::Down);
+    fixture.test_server.clock.advance(holdfast_server::PROVIDER_CACHE_TTL);
+    fixture.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
     is(&row_of(Some(Code::ProviderUnavailable)).await, AuditType::Failed, begun);
-    let knock = scene.get("/login/nowhere");
+    let knock = fixture.get("/login/nowhere");
     for _ in 0..holdfast_server::FLOOD_LINES + 5 {
         seen(knock.try_clone().expect("no body").send().await.expect("an answer")).await;
     }
-    let rows =
-        scene.world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
+    let rows = fixture
+        .test_server
+        .owner()
+        .read_with(routes::AUDIT, &[], &AuditQuery::default())
+        .await
+        .expect("a page")
+        .rows;
     let lines = rows.iter().filter(|row| row.request.path == "/login/nowhere").count() as u64;
     assert!(lines <= holdfast_server::FLOOD_LINES, "who knocks again and again is counted: {lines}");
 }
 
 #[tokio::test]
-async fn only_who_may_set_a_members_password_may_link_it() {
-    let scene = Scene::new().await;
-    let identity = PersonIdentity { issuer: scene.issuer.url(), subject: "mine".into() };
-    let refused = scene
-        .world
+async fn linking_requires_permission_to_set_password() {
+    let fixture = OidcFixture::new().await;
+    let identity = PersonIdentity { issuer: fixture.issuer.url(), subject: "mine".into() };
+    let refused = fixture
+        .test_server
         .client(VIEWER)
-        .write(routes::MEMBER_LINK, &[&name("ann")], scene.world.id(), &identity)
+        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.test_server.id(), &identity)
         .await;
     assert_eq!(refused.expect_err("a viewer").code(), Some(Code::Forbidden));
-    let foreign = scene
-        .world
+    let foreign = fixture
+        .test_server
         .client(FOREIGN)
-        .write(routes::MEMBER_LINK, &[&name("ann")], scene.world.id(), &identity)
+        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.test_server.id(), &identity)
         .await;
     assert_eq!(foreign.expect_err("another org's").code(), Some(Code::NotFound));
     let request = holdfast_api::TokenRequest {
@@ -447,82 +466,98 @@ async fn only_who_may_set_a_members_password_may_link_it() {
         expires_in: DurationMs::from_secs(600),
         scopes: None,
     };
-    let made =
-        scene.world.owner().write(routes::TOKEN_CREATE, &[], scene.world.id(), &request).await.expect("made");
-    let admin = scene.world.client(&made.result.secret.expect("a secret"));
+    let made = fixture
+        .test_server
+        .owner()
+        .write(routes::TOKEN_CREATE, &[], fixture.test_server.id(), &request)
+        .await
+        .expect("made");
+    let admin = fixture.test_server.client(&made.result.secret.expect("a secret"));
     let owner = PersonRequest { name: name("bea"), role: TokenRole::Owner, password: None };
-    scene.world.owner().write(routes::MEMBER_ADD, &[], scene.world.id(), &owner).await.expect("added");
-    let refused = admin.write(routes::MEMBER_LINK, &[&name("bea")], scene.world.id(), &identity).await;
+    fixture
+        .test_server
+        .owner()
+        .write(routes::MEMBER_ADD, &[], fixture.test_server.id(), &owner)
+        .await
+        .expect("added");
+    let refused =
+        admin.write(routes::MEMBER_LINK, &[&name("bea")], fixture.test_server.id(), &identity).await;
     assert_eq!(refused.expect_err("an admin is no owner").code(), Some(Code::Forbidden));
-    let refused = admin.order(routes::MEMBER_UNLINK, &[&name("bea")], scene.world.id()).await;
+    let refused = admin.order(routes::MEMBER_UNLINK, &[&name("bea")], fixture.test_server.id()).await;
     assert_eq!(refused.expect_err("an admin is no owner").code(), Some(Code::Forbidden));
     admin
-        .write(routes::MEMBER_LINK, &[&name("ann")], scene.world.id(), &identity)
+        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.test_server.id(), &identity)
         .await
         .expect("a developer");
 }
 
 #[tokio::test]
-async fn a_provider_that_fails_keeps_nobody_else_out() {
+async fn provider_failure_does_not_block_other_logins() {
     use Mistake::*;
-    let scene = Scene::new().await;
-    scene.add("bea", Some(PASSWORD)).await;
-    let session = scene.log_in(SUBJECT).await.session.expect("a session");
+    let fixture = OidcFixture::new().await;
+    fixture.add("bea", Some(PASSWORD)).await;
+    let session = fixture.log_in(SUBJECT).await.session.expect("a session");
     for mistake in [Down, HugeDiscovery, HugeKeys, RedirectedDiscovery, DiscoveryOfAnother, ElsewhereLogin] {
-        scene.world.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
-        assert_eq!(scene.status_of(&session).await, 200);
-        scene.world.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
-        assert_eq!(scene.status_of(&session).await, 200);
-        scene.world.clock.advance(DurationMs::from_secs(60));
-        assert_eq!(scene.status_of(&session).await, 200);
-        scene.issuer.makes(mistake);
-        scene.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
+        fixture.test_server.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
+        assert_eq!(fixture.status_of(&session).await, 200);
+        fixture.test_server.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
+        assert_eq!(fixture.status_of(&session).await, 200);
+        fixture.test_server.clock.advance(DurationMs::from_secs(60));
+        assert_eq!(fixture.status_of(&session).await, 200);
+        fixture.issuer.makes(mistake);
+        fixture.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
         eprintln!("{mistake:?}");
     }
     let request = LoginRequest { name: "bea".into(), password: Password::new(PASSWORD) };
-    scene.world.client("").login(&request, Default::default()).await.expect("a password needs no provider");
-    assert_eq!(scene.status_of(&session).await, 200);
-    scene.issuer.makes(ElsewhereToken);
-    let sent = scene.begin().await;
-    let query = scene.issuer.logs_in(&sent.place, SUBJECT);
-    let seen = scene.back(&sent.cookie, &query).await;
+    fixture
+        .test_server
+        .client("")
+        .login(&request, Default::default())
+        .await
+        .expect("a password needs no provider");
+    assert_eq!(fixture.status_of(&session).await, 200);
+    fixture.issuer.makes(ElsewhereToken);
+    let sent = fixture.begin().await;
+    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    let seen = fixture.back(&sent.cookie, &query).await;
     seen.is_refused_as(Code::ProviderUnavailable);
     assert!(seen.page.contains("all endpoints of a local provider must be local"), "{}", seen.page);
 }
 
 #[tokio::test]
-async fn a_provider_that_hangs_is_given_up_and_holds_a_bounded_number_of_logins() {
-    let (scene, other) = (Scene::new().await, Scene::new().await);
+async fn hung_provider_times_out_and_pending_logins_are_capped() {
+    let (fixture, other) = (OidcFixture::new().await, OidcFixture::new().await);
     let sent = other.begin().await;
     let query = other.issuer.logs_in(&sent.place, SUBJECT);
     other.issuer.makes(Mistake::SlowToken);
-    scene.issuer.makes(Mistake::SlowDiscovery);
+    fixture.issuer.makes(Mistake::SlowDiscovery);
     let since = std::time::Instant::now();
-    let asked = (0..holdfast_server::PROVIDER_ASKED + 3).map(|_| scene.begin_in_vain());
-    let (seen, back) = tokio::join!(futures_util::future::join_all(asked), other.back(&sent.cookie, &query));
+    let requests = (0..holdfast_server::PROVIDER_PENDING_LOGINS_MAX + 3).map(|_| fixture.begin_in_vain());
+    let (seen, back) =
+        tokio::join!(futures_util::future::join_all(requests), other.back(&sent.cookie, &query));
     back.is_refused_as(Code::ProviderUnavailable);
-    let full = format!("{} other logins are waiting for it", holdfast_server::PROVIDER_ASKED);
+    let full = format!("{} other logins are waiting for it", holdfast_server::PROVIDER_PENDING_LOGINS_MAX);
     assert_eq!(seen.iter().filter(|seen| seen.page.contains(&full)).count(), 3);
     seen.iter().for_each(|seen| seen.is_refused_as(Code::ProviderUnavailable));
     let took = since.elapsed();
     let wait = std::time::Duration::from(holdfast_server::PROVIDER_WAIT);
     assert!(took >= wait && took < wait * 3, "{took:?}");
-    assert_eq!(scene.issuer.asked(), holdfast_server::PROVIDER_ASKED);
+    assert_eq!(fixture.issuer.asked(), holdfast_server::PROVIDER_PENDING_LOGINS_MAX);
 }
 
 #[tokio::test]
-async fn a_login_is_begun_by_a_page_of_this_server_and_over_tls_its_cookie_stays_there() {
-    let scene = Scene::at("https://holdfast.example").await;
+async fn login_requires_same_origin_and_sets_host_cookie() {
+    let fixture = OidcFixture::at("https://holdfast.example").await;
     for site in ["cross-site", "same-site"] {
-        let request = scene.get("/login/corp").header("sec-fetch-site", site);
+        let request = fixture.get("/login/corp").header("sec-fetch-site", site);
         seen(request.send().await.expect("an answer")).await.is_refused_as(Code::Forbidden);
     }
-    let sent = scene.begin().await;
+    let sent = fixture.begin().await;
     assert!(sent.cookie.starts_with("__Host-holdfast-login="), "{}", sent.cookie);
-    let unknown = seen(scene.get("/login/other").send().await.expect("an answer")).await;
+    let unknown = seen(fixture.get("/login/other").send().await.expect("an answer")).await;
     unknown.is_refused_as(Code::NotFound);
-    let plain = World::start().await;
+    let plain = TestServer::start().await;
     let page = plain.bare("GET", "/login").send().await.expect("an answer").text().await.expect("text");
     assert!(!page.contains("Log in with <") && !page.contains("/login/"), "no provider, no link");
-    assert!(scene.world.clock.now() >= START);
+    assert!(fixture.test_server.clock.now() >= START);
 }

@@ -1,9 +1,9 @@
 //! Streams through an untuned reverse proxy: Debian's nginx, with `proxy_pass` and nothing else.
 
 use crate::http_api::{
+    console::Visitor,
     logs::{ask, attend},
-    web::Visitor,
-    world::*,
+    test_server::*,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -24,9 +24,9 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn start(world: &World) -> Self {
+    async fn start(test_server: &TestServer) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let (at, to) = (dir.path().display(), world.address);
+        let (at, to) = (dir.path().display(), test_server.address);
         let free =
             TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port");
         let conf = format!(
@@ -87,32 +87,40 @@ impl Reader {
     }
 }
 
-async fn scale(world: &World, replicas: u32) -> RequestId {
+async fn scale(test_server: &TestServer, replicas: u32) -> RequestId {
     let ((org, app, env), request) = (place(), ScaleRequest { process: name("web"), replicas });
-    let id = world.id();
-    world.owner().write(routes::SCALE, &[&org, &app, &env], id, &request).await.expect("scaled");
+    let id = test_server.id();
+    test_server.owner().write(routes::SCALE, &[&org, &app, &env], id, &request).await.expect("scaled");
     id
 }
 
-async fn set(world: &World, value: &str) {
+async fn set(test_server: &TestServer, value: &str) {
     let (org, shop): (_, NamespacePath) = (name("main"), "shop".parse().expect("a path"));
     let request = serde_json::json!({ "edits": [{ "key": "a", "put": { "set": { "value": value } } }] });
     let request: WriteRequest = serde_json::from_value(request).expect("a write");
-    world.owner().write(routes::VALUES_WRITE, &[&org, &shop], world.id(), &request).await.expect("written");
+    test_server
+        .owner()
+        .write(routes::VALUES_WRITE, &[&org, &shop], test_server.id(), &request)
+        .await
+        .expect("written");
 }
 
 #[tokio::test]
-async fn fm_cfg12_every_stream_comes_through_nginx_at_once_and_is_kept_open() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let (instance, org) = (world.place(ONE).await, name("main"));
+async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let (instance, org) = (test_server.place(ONE).await, name("main"));
     let made: NamespaceRequest = serde_json::from_value(serde_json::json!({ "path": "shop" })).expect("one");
-    world.owner().write(routes::NAMESPACE_CREATE, &[&org], world.id(), &made).await.expect("made");
-    let (proxy, visitor) = (Proxy::start(&world).await, Visitor::new(&world, OWNER).await);
+    test_server
+        .owner()
+        .write(routes::NAMESPACE_CREATE, &[&org], test_server.id(), &made)
+        .await
+        .expect("made");
+    let (proxy, visitor) = (Proxy::start(&test_server).await, Visitor::new(&test_server, OWNER).await);
     let (bearer, cookie) = (|secret: &str| format!("Bearer {secret}"), ("cookie", visitor.cookie.as_str()));
     let (owner, node, foreign) = (bearer(OWNER), bearer(NODE_ONE), bearer(FOREIGN));
     let (owner, node) = (("authorization", owner.as_str()), ("authorization", node.as_str()));
-    let head = world.core.head().event;
+    let head = test_server.core.head().event;
     let mut events = Reader::open(&proxy, "events", &format!("/v1/events?after={head}"), owner).await;
     let mut audit = Reader::open(&proxy, "audit", "/v1/audit", owner).await;
     let mut page =
@@ -121,20 +129,20 @@ async fn fm_cfg12_every_stream_comes_through_nginx_at_once_and_is_kept_open() {
     let mut plans = Reader::open(&proxy, "plans", "/v1/node/edge-stream?generation=0", node).await;
     plans.reads("event: plan").await;
     for nth in 3..6 {
-        let next = world.core.head().event.next();
-        let request = scale(&world, nth).await.to_string();
+        let next = test_server.core.head().event.next();
+        let request = scale(&test_server, nth).await.to_string();
         events.reads(&request).await;
         audit.reads(&request).await;
         page.reads(&format!("data: {next}\n")).await;
-        set(&world, &format!("value-{nth}")).await;
+        set(&test_server, &format!("value-{nth}")).await;
         watch.reads(&format!("value-{nth}")).await;
     }
 
-    let mut messages = attend(&world).await;
+    let mut messages = attend(&test_server).await;
     let path = format!("/v1/orgs/main/instances/{instance}/logs?follow=true");
     let quiet = futures_util::stream::iter([Bytes::from("said\n")]).chain(futures_util::stream::pending());
     let answering = async {
-        let (wish, agent) = (ask(&mut messages).await, world.node(NODE_ONE));
+        let (wish, agent) = (ask(&mut messages).await, test_server.node(NODE_ONE));
         tokio::spawn(async move { agent.answer_logs(wish.ask, quiet).await });
     };
     let (mut log, ()) = tokio::join!(Reader::open(&proxy, "a log", &path, owner), answering);
@@ -144,7 +152,7 @@ async fn fm_cfg12_every_stream_comes_through_nginx_at_once_and_is_kept_open() {
     let mut other = Reader::open(&proxy, "another org", "/v1/events", ("authorization", &foreign)).await;
     let busy = async {
         for nth in 0.. {
-            scale(&world, 10 + nth % 2).await;
+            scale(&test_server, 10 + nth % 2).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };

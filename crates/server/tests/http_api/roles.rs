@@ -1,20 +1,20 @@
 //! Every route of the table against every role: who may is let in, everybody else is refused, and
 //! nothing comes of what was refused.
 
-use crate::http_api::{access::everything, world::*};
+use crate::http_api::{access::everything, test_server::*};
 use holdfast_api::{ClientError, Code, Receipt, TokenRequest, TokenRole, routes};
 use holdfast_types::DurationMs;
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// A token of this role, made by another.
-async fn made(world: &World, by: &str, role: TokenRole) -> Result<Receipt, ClientError> {
+async fn made(test_server: &TestServer, by: &str, role: TokenRole) -> Result<Receipt, ClientError> {
     let expires_in = DurationMs::from_secs(3600);
     let request = TokenRequest { name: name(role.as_str()), role, org: None, expires_in, scopes: None };
-    world.client(by).write(routes::TOKEN_CREATE, &[], world.id(), &request).await
+    test_server.client(by).write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await
 }
 
-async fn secret(world: &World, role: TokenRole) -> String {
-    made(world, OWNER, role).await.expect("an owner may").result.secret.expect("a secret")
+async fn secret(test_server: &TestServer, role: TokenRole) -> String {
+    made(test_server, OWNER, role).await.expect("an owner may").result.secret.expect("a secret")
 }
 
 /// Method and path of each route that the page says this column may use.
@@ -29,7 +29,7 @@ fn of_column(column: &str) -> BTreeSet<(String, String)> {
 }
 
 #[tokio::test]
-async fn the_page_says_who_may_do_what() {
+async fn docs_list_permissions_per_role() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/access.md");
     let written = holdfast_server::access();
     if std::env::var_os("UPDATE_ACCESS").is_some() {
@@ -40,15 +40,15 @@ async fn the_page_says_who_may_do_what() {
 }
 
 #[tokio::test]
-async fn each_role_gets_in_where_the_page_says_and_nowhere_else() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
+async fn role_access_matches_documented_permissions() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
     let open = of_column("all");
     let mut secrets = Vec::new();
     for role in TokenRole::ALL {
-        secrets.push((role, secret(&world, role).await));
+        secrets.push((role, secret(&test_server, role).await));
     }
-    let head = world.core.head().event;
+    let head = test_server.core.head().event;
     for (role, secret) in &secrets {
         let may = of_column(role.as_str());
         for (method, path, url) in everything("main") {
@@ -56,13 +56,13 @@ async fn each_role_gets_in_where_the_page_says_and_nowhere_else() {
             if open.contains(&key) || may.contains(&key) {
                 continue;
             }
-            let request = world.bare(&method, &url).bearer_auth(secret);
+            let request = test_server.bare(&method, &url).bearer_auth(secret);
             let (status, problem) =
-                problem(request.header(routes::IDEMPOTENCY_KEY, world.id().to_string())).await;
+                problem(request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())).await;
             assert_eq!((status, problem.code), (403, Code::Forbidden), "{role} {method} {path}");
         }
     }
-    assert_eq!(world.core.head().event, head, "nothing came of what was refused");
+    assert_eq!(test_server.core.head().event, head, "nothing came of what was refused");
     for (role, secret) in &secrets {
         let may = of_column(role.as_str());
         for (method, path, url) in everything("main") {
@@ -73,38 +73,41 @@ async fn each_role_gets_in_where_the_page_says_and_nowhere_else() {
                 continue;
             }
             // Without a body and a request id nothing comes of a write; that it got in is what counts.
-            let answer = world.bare(&method, &url).bearer_auth(secret).send().await.expect("an answer");
+            let answer = test_server.bare(&method, &url).bearer_auth(secret).send().await.expect("an answer");
             assert!(![401, 403].contains(&answer.status().as_u16()), "{role} {method} {path}");
         }
     }
 }
 
 #[tokio::test]
-async fn nobody_gives_or_takes_more_than_they_have() {
-    let world = World::start().await;
-    let admin = secret(&world, TokenRole::Admin).await;
+async fn cannot_grant_or_revoke_beyond_own_permissions() {
+    let test_server = TestServer::start().await;
+    let admin = secret(&test_server, TokenRole::Admin).await;
     for role in TokenRole::ALL {
-        let given = made(&world, &admin, role).await;
+        let given = made(&test_server, &admin, role).await;
         assert_eq!(given.is_ok(), role != TokenRole::Owner, "{role}");
     }
-    let tokens = world.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
+    let tokens = test_server.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
     let of = |role: TokenRole| tokens.iter().find(|row| row.role == role && !row.revoked).expect("one").id;
-    let client = world.client(&admin);
+    let client = test_server.client(&admin);
     let refused = client
-        .order(routes::TOKEN_REVOKE, &[&of(TokenRole::Owner)], world.id())
+        .order(routes::TOKEN_REVOKE, &[&of(TokenRole::Owner)], test_server.id())
         .await
         .expect_err("an owner's");
     assert_eq!(refused.code(), Some(Code::Forbidden));
-    client.order(routes::TOKEN_REVOKE, &[&of(TokenRole::Auditor)], world.id()).await.expect("an auditor's");
+    client
+        .order(routes::TOKEN_REVOKE, &[&of(TokenRole::Auditor)], test_server.id())
+        .await
+        .expect("an auditor's");
 }
 
 #[tokio::test]
-async fn a_developer_deploys_and_an_auditor_reads_what_was_done() {
-    let world = World::start().await;
-    let developer = world.client(&secret(&world, TokenRole::Developer).await);
-    let auditor = world.client(&secret(&world, TokenRole::Auditor).await);
+async fn developer_deploys_and_auditor_reads_audit_log() {
+    let test_server = TestServer::start().await;
+    let developer = test_server.client(&secret(&test_server, TokenRole::Developer).await);
+    let auditor = test_server.client(&secret(&test_server, TokenRole::Auditor).await);
     let request = shop("registry.test/shop:1");
-    developer.write(routes::APPLY, &[&name("main")], world.id(), &request).await.expect("applied");
+    developer.write(routes::APPLY, &[&name("main")], test_server.id(), &request).await.expect("applied");
     let kinds =
         |page: holdfast_api::EventPage| page.events.into_iter().map(|row| row.kind).collect::<BTreeSet<_>>();
     let seen = kinds(
@@ -119,8 +122,10 @@ async fn a_developer_deploys_and_an_auditor_reads_what_was_done() {
     );
     assert!(theirs.contains("deploy.started"));
     assert!(!theirs.contains("token.created") && !theirs.contains("node.enrolled"), "{theirs:?}");
-    let refused =
-        auditor.write(routes::APPLY, &[&name("main")], world.id(), &request).await.expect_err("reads only");
+    let refused = auditor
+        .write(routes::APPLY, &[&name("main")], test_server.id(), &request)
+        .await
+        .expect_err("reads only");
     assert_eq!(refused.code(), Some(Code::Forbidden));
     let who = auditor.read(routes::WHOAMI, &[]).await.expect("an answer");
     assert_eq!(who.role, TokenRole::Auditor);

@@ -2,8 +2,8 @@
 
 use crate::http_api::{
     config::{self, call, good, main_org, path},
-    web::Visitor,
-    world::*,
+    console::Visitor,
+    test_server::*,
 };
 use holdfast_api::{
     ActRequest, AuditQuery, AuditRow, ChangeEdit, Client, ClientError, Code, ConfigRollbackRequest,
@@ -41,13 +41,17 @@ pub(crate) fn key_file(dir: &Path, lines: &[&str]) -> PathBuf {
 }
 
 /// A server with a master key, and `shop` declared, which requires a secret.
-pub(crate) async fn sealing_world(dir: &Path) -> World {
-    let world = World::audited(&SimDisk::new(1)).await;
-    world.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
+pub(crate) async fn sealing_world(dir: &Path) -> TestServer {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    test_server.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
     let mut request = shop("registry.test/shop:1");
     request.manifest.secrets.required = [key("DATABASE_URL")].into();
-    world.owner().write(routes::APPLY, &[&name("main")], world.id(), &request).await.expect("it waits");
-    world
+    test_server
+        .owner()
+        .write(routes::APPLY, &[&name("main")], test_server.id(), &request)
+        .await
+        .expect("it waits");
+    test_server
 }
 
 fn setting(secrets: &[(&str, &str)]) -> SecretsRequest {
@@ -56,12 +60,12 @@ fn setting(secrets: &[(&str, &str)]) -> SecretsRequest {
 }
 
 async fn set(
-    world: &World,
+    test_server: &TestServer,
     client: &Client,
     secrets: &[(&str, &str)],
 ) -> Result<holdfast_api::Receipt, ClientError> {
     let (org, app, env) = place();
-    client.write(routes::SECRETS_SET, &[&org, &app, &env], world.id(), &setting(secrets)).await
+    client.write(routes::SECRETS_SET, &[&org, &app, &env], test_server.id(), &setting(secrets)).await
 }
 
 fn code(result: Result<impl std::fmt::Debug, ClientError>) -> Option<Code> {
@@ -69,7 +73,7 @@ fn code(result: Result<impl std::fmt::Debug, ClientError>) -> Option<Code> {
 }
 
 /// A service principal with these scopes.
-async fn service(world: &World, scopes: &[&str]) -> Client {
+async fn service(test_server: &TestServer, scopes: &[&str]) -> Client {
     let request = TokenRequest {
         name: name("reader"),
         role: TokenRole::Developer,
@@ -77,82 +81,88 @@ async fn service(world: &World, scopes: &[&str]) -> Client {
         expires_in: DurationMs::from_secs(600),
         scopes: Some(scopes.iter().map(|scope| (*scope).to_owned()).collect()),
     };
-    let receipt = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
-    world.client(&receipt.result.secret.expect("shown once"))
+    let receipt =
+        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
+    test_server.client(&receipt.result.secret.expect("shown once"))
 }
 
 #[tokio::test]
-async fn what_is_set_is_listed_without_its_value_and_the_deploy_goes_on() {
+async fn set_secret_is_listed_without_value_and_unblocks_deploy() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
+    let test_server = sealing_world(dir.path()).await;
     let (org, app, env) = place();
     let of: PathParams<'_> = &[&org, &app, &env];
-    let before = world.owner().read(routes::SECRETS, of).await.expect("none yet");
+    let before = test_server.owner().read(routes::SECRETS, of).await.expect("none yet");
     assert_eq!((before.version, before.missing), (0, vec![key("DATABASE_URL")]));
-    let status = world.owner().read(routes::ENV, of).await.expect("a status");
+    let status = test_server.owner().read(routes::ENV, of).await.expect("a status");
     assert!(status.why.iter().any(|why| why.contains("holdfast secrets set DATABASE_URL")), "{status:?}");
 
-    let receipt = set(&world, &world.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
+    let receipt = set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")])
+        .await
+        .expect("set");
     let kinds: Vec<&str> = receipt.events.iter().map(|event| event.kind.as_str()).collect();
     let wanted = ["secrets.key_made", "secrets.version_made", "secrets.rollout_scheduled", "request.decided"];
     assert_eq!(kinds, wanted);
     assert!(receipt.result.deploy.is_some(), "the deploy that waited can be followed");
-    let after = world.client(VIEWER).at_least(receipt.event).read(routes::SECRETS, of).await.expect("listed");
+    let after =
+        test_server.client(VIEWER).at_least(receipt.event).read(routes::SECRETS, of).await.expect("listed");
     assert_eq!((after.version, after.missing.len(), after.secrets.len()), (1, 0, 2));
     assert!(after.secrets[0].required && !after.secrets[1].required, "{after:?}");
     assert!(!after.secrets[0].by.starts_with("tok_"), "a name and no id: {after:?}");
-    let versions = world.owner().rows(routes::SECRETS_VERSIONS, of).await.expect("listed");
+    let versions = test_server.owner().rows(routes::SECRETS_VERSIONS, of).await.expect("listed");
     assert_eq!(versions[0].names, [key("DATABASE_URL"), key("OTHER")]);
 
     // Both at once: one is sealed after the other, and neither is refused.
-    let owner = world.owner();
-    let both = tokio::join!(set(&world, &owner, &[("A", "1")]), set(&world, &owner, &[("B", "2")]));
+    let owner = test_server.owner();
+    let both =
+        tokio::join!(set(&test_server, &owner, &[("A", "1")]), set(&test_server, &owner, &[("B", "2")]));
     assert!(both.0.is_ok() && both.1.is_ok(), "{both:?}");
-    let listed = world.owner().read(routes::SECRETS, of).await.expect("listed");
+    let listed = test_server.owner().read(routes::SECRETS, of).await.expect("listed");
     assert_eq!((listed.version, listed.secrets.len()), (3, 4));
     let back = SecretsRollbackRequest { version: Some(1) };
-    world.owner().write(routes::SECRETS_ROLLBACK, of, world.id(), &back).await.expect("back");
-    assert_eq!(world.owner().read(routes::SECRETS, of).await.expect("listed").secrets.len(), 2);
+    test_server.owner().write(routes::SECRETS_ROLLBACK, of, test_server.id(), &back).await.expect("back");
+    assert_eq!(test_server.owner().read(routes::SECRETS, of).await.expect("listed").secrets.len(), 2);
 }
 
 #[tokio::test]
-async fn what_is_set_again_with_the_same_value_makes_no_version() {
+async fn setting_same_value_creates_no_version() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    let owner = world.owner();
-    set(&world, &owner, &[("DATABASE_URL", VALUE), ("OTHER", "1")]).await.expect("set");
-    let again = set(&world, &owner, &[("OTHER", "1"), ("DATABASE_URL", VALUE)]).await.expect("as it is");
+    let test_server = sealing_world(dir.path()).await;
+    let owner = test_server.owner();
+    set(&test_server, &owner, &[("DATABASE_URL", VALUE), ("OTHER", "1")]).await.expect("set");
+    let again =
+        set(&test_server, &owner, &[("OTHER", "1"), ("DATABASE_URL", VALUE)]).await.expect("as it is");
     assert!(again.result.unchanged.is_some() && again.result.deploy.is_none(), "{again:?}");
     let (org, app, env) = place();
     assert_eq!(owner.read(routes::SECRETS, &[&org, &app, &env]).await.expect("listed").version, 1);
-    set(&world, &owner, &[("OTHER", "2"), ("DATABASE_URL", VALUE)]).await.expect("set");
+    set(&test_server, &owner, &[("OTHER", "2"), ("DATABASE_URL", VALUE)]).await.expect("set");
     let versions = owner.rows(routes::SECRETS_VERSIONS, &[&org, &app, &env]).await.expect("listed");
     assert_eq!((versions[0].version, &versions[0].set), (2, &vec![key("OTHER")]));
-    assert_eq!(code(set(&world, &owner, &[]).await), Some(Code::InvalidRequest), "that names none");
+    assert_eq!(code(set(&test_server, &owner, &[]).await), Some(Code::InvalidRequest), "that names none");
     let anew = SecretsRequest { unset: [key("OTHER")].into(), ..setting(&[("OTHER", "2")]) };
     owner
-        .write(routes::SECRETS_SET, &[&org, &app, &env], world.id(), &anew)
+        .write(routes::SECRETS_SET, &[&org, &app, &env], test_server.id(), &anew)
         .await
         .expect("taken away and set at once");
     assert_eq!(owner.read(routes::SECRETS, &[&org, &app, &env]).await.expect("listed").secrets.len(), 2);
 }
 
 #[tokio::test]
-async fn a_value_is_shown_to_nobody_but_a_scope_made_for_it_and_that_is_written_down() {
+async fn revealing_secret_requires_scope_and_is_audited() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    set(&world, &world.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    let test_server = sealing_world(dir.path()).await;
+    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
     let (org, app, env) = place();
     let of: PathParams<'_> = &[&org, &app, &env];
     let request = RevealRequest { name: key("DATABASE_URL") };
-    for client in [world.owner(), service(&world, &["confirm:cluster.promote"]).await] {
+    for client in [test_server.owner(), service(&test_server, &["confirm:cluster.promote"]).await] {
         assert_eq!(
-            code(client.write(routes::SECRETS_REVEAL, of, world.id(), &request).await),
+            code(client.write(routes::SECRETS_REVEAL, of, test_server.id(), &request).await),
             Some(Code::Forbidden)
         );
     }
-    let reader = service(&world, &["secrets:reveal"]).await;
-    let id = world.id();
+    let reader = service(&test_server, &["secrets:reveal"]).await;
+    let id = test_server.id();
     let receipt = reader.write(routes::SECRETS_REVEAL, of, id, &request).await.expect("shown");
     assert_eq!(receipt.result.secret.as_deref(), Some(VALUE));
     assert_eq!(receipt.events[0].kind, "secrets.revealed");
@@ -160,88 +170,114 @@ async fn a_value_is_shown_to_nobody_but_a_scope_made_for_it_and_that_is_written_
     assert_eq!(again.result.secret, None, "a copy of an answer is not another look");
     let unknown = RevealRequest { name: key("NOTHING") };
     assert_eq!(
-        code(reader.write(routes::SECRETS_REVEAL, of, world.id(), &unknown).await),
+        code(reader.write(routes::SECRETS_REVEAL, of, test_server.id(), &unknown).await),
         Some(Code::NotFound)
     );
 }
 
 #[tokio::test]
-async fn a_node_gets_the_secrets_of_what_it_runs_and_no_others() {
+async fn node_gets_only_secrets_of_its_instances() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    set(&world, &world.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    let env = world.env();
-    assert_eq!(code(world.node(NODE_ONE).secrets(env, 1).await), Some(Code::NotFound), "nothing runs there");
-    world.place(ONE).await;
-    let given = world.node(NODE_ONE).secrets(env, 1).await.expect("given");
+    let test_server = sealing_world(dir.path()).await;
+    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    let env = test_server.env();
+    assert_eq!(
+        code(test_server.node(NODE_ONE).secrets(env, 1).await),
+        Some(Code::NotFound),
+        "nothing runs there"
+    );
+    test_server.place(ONE).await;
+    let given = test_server.node(NODE_ONE).secrets(env, 1).await.expect("given");
     assert_eq!(given.secrets[&key("DATABASE_URL")].reveal(), VALUE);
-    assert_eq!(code(world.node(NODE_TWO).secrets(env, 1).await), Some(Code::NotFound), "not on that node");
-    set(&world, &world.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
-    assert_eq!(code(world.node(NODE_ONE).secrets(env, 2).await), Some(Code::NotFound), "not that version");
-    assert!(world.node(NODE_ONE).secrets(env, 1).await.is_ok(), "what it has it can fetch again");
+    assert_eq!(
+        code(test_server.node(NODE_TWO).secrets(env, 1).await),
+        Some(Code::NotFound),
+        "not on that node"
+    );
+    set(&test_server, &test_server.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
+    assert_eq!(
+        code(test_server.node(NODE_ONE).secrets(env, 2).await),
+        Some(Code::NotFound),
+        "not that version"
+    );
+    assert!(test_server.node(NODE_ONE).secrets(env, 1).await.is_ok(), "what it has it can fetch again");
     let path = format!("{}?env={env}&version=1", routes::NODE_SECRETS.path());
-    let (status, _) = problem(world.bare("GET", &path).bearer_auth(OWNER)).await;
+    let (status, _) = problem(test_server.bare("GET", &path).bearer_auth(OWNER)).await;
     assert_eq!(status, 403, "not even an owner");
 }
 
 #[tokio::test]
-async fn a_rollout_of_secrets_does_not_take_what_ran_before_for_new() {
+async fn secret_rollout_does_not_count_old_instances_as_new() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    set(&world, &world.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    world.place(ONE).await;
-    set(&world, &world.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
-    let deploy = world.core.state().envs[&world.env()].target().expect("one that carries them");
-    let rolling =
-        world.core.submit(Command::Deploy(DeployCommand::StartRolling { deploy }), Actor::System, None).await;
+    let test_server = sealing_world(dir.path()).await;
+    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    test_server.place(ONE).await;
+    set(&test_server, &test_server.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
+    let deploy = test_server.core.state().envs[&test_server.env()].target().expect("one that carries them");
+    let rolling = test_server
+        .core
+        .submit(Command::Deploy(DeployCommand::StartRolling { deploy }), Actor::System, None)
+        .await;
     assert!(matches!(rolling, Answer::Executed { .. }), "{rolling:?}");
     let (org, app, env) = place();
-    let status = world.owner().read(routes::ENV, &[&org, &app, &env]).await.expect("a status");
+    let status = test_server.owner().read(routes::ENV, &[&org, &app, &env]).await.expect("a status");
     let steps = status.deploy.expect("it is under way").steps;
     assert!(steps.iter().any(|step| step == "0 of 2 instances are ready, 0 placed"), "{steps:?}");
 }
 
 #[tokio::test]
-async fn whoever_deletes_an_environment_is_told_that_its_secrets_are_lost() {
+async fn deleting_environment_warns_of_secret_loss() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    set(&world, &world.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
+    let test_server = sealing_world(dir.path()).await;
+    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
     let path = "/v1/orgs/main/apps/shop/envs/prod/delete";
-    let explained = world.owner().explain_act(path, world.id(), &ActRequest::default()).await;
+    let explained = test_server.owner().explain_act(path, test_server.id(), &ActRequest::default()).await;
     let lost = explained.expect("explained").irreversible;
     assert!(lost.iter().any(|what| what.contains("its 2 secrets")), "{lost:?}");
 }
 
 /// Everything that the log, the audit and the events hold, as text.
-async fn everything(world: &World) -> String {
+async fn everything(test_server: &TestServer) -> String {
     let mut all = String::new();
     let mut after = EventId::ZERO;
     loop {
-        let records = world.log.read(after, 100).expect("read");
+        let records = test_server.log.read(after, 100).expect("read");
         let Some(last) = records.last() else { break };
         after = last.id;
         records.iter().for_each(|record| all.push_str(&String::from_utf8_lossy(&record.bytes)));
     }
     let events = holdfast_api::EventsQuery::default();
     all.push_str(
-        &serde_json::to_string(&world.owner().read_with(routes::EVENTS, &[], &events).await.expect("events"))
-            .expect("JSON"),
+        &serde_json::to_string(
+            &test_server.owner().read_with(routes::EVENTS, &[], &events).await.expect("events"),
+        )
+        .expect("JSON"),
     );
-    let audit = world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
+    let audit =
+        test_server.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
     all.push_str(&serde_json::to_string(&audit).expect("JSON"));
     all
 }
 
 #[tokio::test]
-async fn neither_log_nor_audit_hold_a_value_whatever_came_of_the_request() {
+async fn log_and_audit_never_contain_secret_values() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    set(&world, &world.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    assert_eq!(code(set(&world, &world.client(VIEWER), &[("A", VALUE)]).await), Some(Code::Forbidden));
+    let test_server = sealing_world(dir.path()).await;
+    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    assert_eq!(
+        code(set(&test_server, &test_server.client(VIEWER), &[("A", VALUE)]).await),
+        Some(Code::Forbidden)
+    );
     let zero = format!("{VALUE}\0");
-    assert_eq!(code(set(&world, &world.owner(), &[("A", &zero)]).await), Some(Code::InvalidValue));
+    assert_eq!(
+        code(set(&test_server, &test_server.owner(), &[("A", &zero)]).await),
+        Some(Code::InvalidValue)
+    );
     let long = VALUE.repeat(limits::SECRET_VALUE / VALUE.len() + 1);
-    assert_eq!(code(set(&world, &world.owner(), &[("A", &long)]).await), Some(Code::InvalidValue));
+    assert_eq!(
+        code(set(&test_server, &test_server.owner(), &[("A", &long)]).await),
+        Some(Code::InvalidValue)
+    );
     // Written by hand, and wrong in every way: a value as a number, a name that is none, no JSON at all.
     let path = "/v1/orgs/main/apps/shop/envs/prod/secrets";
     let bodies = [
@@ -251,21 +287,26 @@ async fn neither_log_nor_audit_hold_a_value_whatever_came_of_the_request() {
         format!(r#"{{"secrets":{{"A":"{VALUE}"#),
     ];
     for body in bodies {
-        let request = world.bare("POST", path).bearer_auth(OWNER).body(body);
-        let (status, _) = problem(request.header(routes::IDEMPOTENCY_KEY, world.id().to_string())).await;
+        let request = test_server.bare("POST", path).bearer_auth(OWNER).body(body);
+        let (status, _) =
+            problem(request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())).await;
         assert!(status < 500, "{status}");
     }
     let mut rows: Vec<AuditRow> = Vec::new();
     for _ in 0..1000 {
-        rows =
-            world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
+        rows = test_server
+            .owner()
+            .read_with(routes::AUDIT, &[], &AuditQuery::default())
+            .await
+            .expect("a page")
+            .rows;
         if rows.iter().filter(|row| row.request.path == path).count() >= 7 {
             break;
         }
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     assert!(rows.iter().filter(|row| row.request.path == path).count() >= 7, "{rows:#?}");
-    let all = everything(&world).await;
+    let all = everything(&test_server).await;
     assert!(all.contains("DATABASE_URL"), "names are no secret");
     for hidden in ["sw0rdf1sh", "31415926535"] {
         assert!(!all.contains(hidden), "{hidden} is there");
@@ -273,20 +314,23 @@ async fn neither_log_nor_audit_hold_a_value_whatever_came_of_the_request() {
 }
 
 #[tokio::test]
-async fn the_same_request_is_known_again_and_tells_nothing_of_its_values() {
+async fn secret_request_is_idempotent_and_leaks_no_values() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
+    let test_server = sealing_world(dir.path()).await;
     let (org, app, env) = place();
     let of: PathParams<'_> = &[&org, &app, &env];
-    let (id, owner) = (world.id(), world.owner());
+    let (id, owner) = (test_server.id(), test_server.owner());
     let first = owner.write(routes::SECRETS_SET, of, id, &setting(&[("A", "1")])).await.expect("set");
     let again = owner.write(routes::SECRETS_SET, of, id, &setting(&[("A", "1")])).await.expect("the same");
-    assert_eq!((first.event, world.core.state().secrets.bundles[&world.env()].newest()), (again.event, 1));
+    assert_eq!(
+        (first.event, test_server.core.state().secrets.bundles[&test_server.env()].newest()),
+        (again.event, 1)
+    );
     let other = owner.write(routes::SECRETS_SET, of, id, &setting(&[("B", "1")])).await;
     assert_eq!(code(other), Some(Code::RequestIdReused), "other names are another request");
     // The fingerprint that stands in the log is the same for every value: no guess can be held against it.
     let body = |value: &str| {
-        let (id, owner) = (world.id(), world.owner());
+        let (id, owner) = (test_server.id(), test_server.owner());
         let request = setting(&[("A", value)]);
         async move {
             let (org, app, env) = place();
@@ -295,25 +339,25 @@ async fn the_same_request_is_known_again_and_tells_nothing_of_its_values() {
         }
     };
     let (one, two) = (body("guess").await, body("another").await);
-    let state = world.core.state();
+    let state = test_server.core.state();
     let hash = |id| state.requests.get(id).expect("decided").body;
     assert_eq!(hash(one), hash(two));
 }
 
 #[tokio::test]
-async fn without_the_right_master_key_nothing_opens_and_the_problem_names_both() {
+async fn wrong_master_key_fails_and_error_names_both_keys() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    set(&world, &world.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    world.place(ONE).await;
-    let was = world.core.rewrap_keys().await.expect("one key wraps all").by;
-    let webhook = world.core.derive_key("webhook", "one").await.expect("derived");
+    let test_server = sealing_world(dir.path()).await;
+    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    test_server.place(ONE).await;
+    let was = test_server.core.rewrap_keys().await.expect("one key wraps all").by;
+    let webhook = test_server.core.derive_key("webhook", "one").await.expect("derived");
 
     // Another server of the same log, with another key.
     let others = tempfile::tempdir().expect("a directory");
     let path = key_file(others.path(), &KEYS[1..]);
     let other = Keyring::new(Source::File(path.clone())).await;
-    let (env, state) = (world.env(), world.core.state());
+    let (env, state) = (test_server.env(), test_server.core.state());
     let wrapped = &state.secrets.bundles[&env].key;
     let closed = other.open(Some(env), wrapped).await.expect_err("it is another key");
     assert!(closed.to_string().contains(&format!("master key {was}")), "{closed}");
@@ -327,63 +371,65 @@ async fn without_the_right_master_key_nothing_opens_and_the_problem_names_both()
 
     // Rotation: the new key in front, everything wrapped anew, the old one away.
     key_file(dir.path(), &[KEYS[1], KEYS[0]]);
-    let done = world.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
+    let done = test_server.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
     assert_eq!((done.keys, done.anew), (2, 2), "that of the environment and that of the cluster");
     assert_ne!(done.master_key, was.to_string());
-    let again = world.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("nothing is left to do");
+    let again =
+        test_server.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("nothing is left to do");
     assert_eq!((again.keys, again.anew), (2, 0));
     let fresh = Keyring::new(Source::File(key_file(dir.path(), &KEYS[1..]))).await;
-    for (env, key) in world.core.state().secrets.keys() {
+    for (env, key) in test_server.core.state().secrets.keys() {
         fresh.open(env, key).await.expect("the old key is not needed, also after a restart");
     }
     // The key is replaced instead of prepended: the server still knows the previous one.
     key_file(dir.path(), &KEYS[..1]);
-    assert_eq!(world.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated").anew, 2);
-    let given = world.node(NODE_ONE).secrets(env, 1).await.expect("opens");
+    assert_eq!(test_server.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated").anew, 2);
+    let given = test_server.node(NODE_ONE).secrets(env, 1).await.expect("opens");
     assert_eq!(given.secrets[&key("DATABASE_URL")].reveal(), VALUE);
-    assert_eq!(world.core.derive_key("webhook", "one").await, Ok(webhook), "derived keys stay");
+    assert_eq!(test_server.core.derive_key("webhook", "one").await, Ok(webhook), "derived keys stay");
 }
 
 #[tokio::test]
-async fn a_server_without_a_master_key_says_so_and_serves_the_rest() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let refused = set(&world, &world.owner(), &[("A", "1")]).await.expect_err("it has no key");
+async fn missing_master_key_is_reported_and_rest_is_served() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let refused = set(&test_server, &test_server.owner(), &[("A", "1")]).await.expect_err("it has no key");
     assert_eq!(refused.code(), Some(Code::SecretsSealed));
     let empty = Keyring::new(Source::File("/no/such/file".into())).await;
-    world.core.set_keyring(empty);
-    let refused = set(&world, &world.owner(), &[("A", "1")]).await.expect_err("it has none still");
+    test_server.core.set_keyring(empty);
+    let refused =
+        set(&test_server, &test_server.owner(), &[("A", "1")]).await.expect_err("it has none still");
     assert!(refused.to_string().contains("/no/such/file"), "{refused}");
-    assert!(world.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").ready);
+    assert!(test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").ready);
 }
 
 #[tokio::test]
-async fn a_master_key_that_is_put_beside_a_running_server_ends_its_complaint() {
+async fn adding_master_key_at_runtime_clears_warning() {
     let [own, others] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let world = World::audited(&SimDisk::new(1)).await;
-    world.core.set_keyring(Keyring::new(Source::File(own.path().join("master.key"))).await);
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    test_server.core.set_keyring(Keyring::new(Source::File(own.path().join("master.key"))).await);
     // The cluster's own key was made by another member.
     let other = Keyring::new(Source::File(key_file(others.path(), &KEYS[..1]))).await;
     let (_, key) = other.new_data_key(&holdfast_rt::OsRandom, None).await.expect("made");
     let made = Command::Secrets(SecretsCommand::MakeKey { key });
-    let answer = world.core.submit(made, Actor::System, None).await;
+    let answer = test_server.core.submit(made, Actor::System, None).await;
     assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
     let complains = async || {
-        let reason = world.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").reason;
+        let reason = test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").reason;
         reason.is_some_and(|why| why.contains("no secret opens here"))
     };
     assert!(complains().await);
     // Other problems do not hide it either: operators rely on it to remove the old key.
-    world.log.hold();
+    test_server.log.hold();
     let ann = Command::User(UserCommand::Add {
         org: ORG,
         name: name("ann"),
         role: holdfast_domain::Role::Owner,
         hash: "h".to_owned(),
     });
-    let (full, ()) = tokio::join!(world.core.submit(ann, Actor::System, None), async {
-        world.until_held().await;
-        world.log.fail_held(holdfast_log::AppendError::NoSpace);
+    let (full, ()) = tokio::join!(test_server.core.submit(ann, Actor::System, None), async {
+        test_server.until_held().await;
+        test_server.log.fail_held(holdfast_log::AppendError::NoSpace);
     });
     assert!(matches!(full, Answer::Unavailable { storage_full: true, .. }), "{full:?}");
     assert!(complains().await);
@@ -403,27 +449,27 @@ fn secret(at: &str, value: Json) -> EditBody {
 }
 
 /// Reveals a secret with a token that has the scope.
-async fn shown(world: &World, at: &str, named: &str) -> Option<String> {
-    let reader = service(world, &["secrets:reveal"]).await;
+async fn shown(test_server: &TestServer, at: &str, named: &str) -> Option<String> {
+    let reader = service(test_server, &["secrets:reveal"]).await;
     let (org, namespace) = (main_org(), path(at));
     let receipt =
-        reader.order(routes::VALUE_REVEAL, &[&org, &namespace, &config::key(named)], world.id()).await;
+        reader.order(routes::VALUE_REVEAL, &[&org, &namespace, &config::key(named)], test_server.id()).await;
     let receipt = receipt.expect("shown");
     assert_eq!(receipt.events[0].kind, "config.revealed");
     receipt.result.secret
 }
 
 #[tokio::test]
-async fn a_secret_of_configuration_is_sealed_and_read_by_nobody_without_the_scope() {
+async fn config_secret_is_encrypted_and_needs_scope_to_read() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    config::make(&world, "shop", NamespaceSettings::default()).await;
-    config::make(&world, "shop/eu", NamespaceSettings::default()).await;
+    let test_server = sealing_world(dir.path()).await;
+    config::make(&test_server, "shop", NamespaceSettings::default()).await;
+    config::make(&test_server, "shop/eu", NamespaceSettings::default()).await;
     let (org, shop, eu) = (main_org(), path("shop"), path("shop/eu"));
     let edits = vec![secret("db/dsn", json!(VALUE)), config::set("db/pool", json!(8))];
-    config::write(&world, "shop", edits).await.expect("written");
+    config::write(&test_server, "shop", edits).await.expect("written");
 
-    let owner = world.owner();
+    let owner = test_server.owner();
     let row =
         owner.read_with(routes::VALUE, &[&org, &shop, &config::key("db/dsn")], &ValueQuery::default()).await;
     let row = row.expect("a row");
@@ -435,39 +481,42 @@ async fn a_secret_of_configuration_is_sealed_and_read_by_nobody_without_the_scop
     let named = owner.rows_with(routes::ALL_VALUES, &[&org], &everywhere("dsn")).await.expect("rows");
     assert_eq!(named.iter().map(|row| &row.value).collect::<Vec<_>>(), [&Json::Null], "found by its key");
     for format in ["json", "yaml", "toml", "dotenv"] {
-        let text = config::text(call(&world, "GET", &format!("/shop/values?format={format}"))).await;
+        let text = config::text(call(&test_server, "GET", &format!("/shop/values?format={format}"))).await;
         assert!(text.to_lowercase().contains("pool") && !text.to_lowercase().contains("dsn"), "{text}");
     }
-    let (status, refused) = problem(call(&world, "GET", "/shop/values/db%2Fdsn?format=raw")).await;
+    let (status, refused) = problem(call(&test_server, "GET", "/shop/values/db%2Fdsn?format=raw")).await;
     assert_eq!((status, refused.code), (403, Code::Forbidden));
-    let refused = owner.order(routes::VALUE_REVEAL, &[&org, &shop, &config::key("db/dsn")], world.id()).await;
+    let refused =
+        owner.order(routes::VALUE_REVEAL, &[&org, &shop, &config::key("db/dsn")], test_server.id()).await;
     assert_eq!(code(refused), Some(Code::Forbidden), "not even an owner");
-    assert_eq!(shown(&world, "shop/eu", "db/dsn").await.as_deref(), Some(VALUE), "inherited");
-    let reader = service(&world, &["secrets:reveal"]).await;
-    let plain = reader.order(routes::VALUE_REVEAL, &[&org, &eu, &config::key("db/pool")], world.id()).await;
+    assert_eq!(shown(&test_server, "shop/eu", "db/dsn").await.as_deref(), Some(VALUE), "inherited");
+    let reader = service(&test_server, &["secrets:reveal"]).await;
+    let plain =
+        reader.order(routes::VALUE_REVEAL, &[&org, &eu, &config::key("db/pool")], test_server.id()).await;
     assert_eq!(code(plain), Some(Code::NotFound), "that is no secret");
 
     // Sent as it is, whatever it looks like; and what came before can be gone back to.
-    let put = call(&world, "PUT", "/shop/values/db%2Fdsn?kind=secret").header("content-type", "text/plain");
+    let put =
+        call(&test_server, "PUT", "/shop/values/db%2Fdsn?kind=secret").header("content-type", "text/plain");
     good(put.body("31415926535")).await;
-    assert_eq!(shown(&world, "shop", "db/dsn").await.as_deref(), Some("31415926535"));
+    assert_eq!(shown(&test_server, "shop", "db/dsn").await.as_deref(), Some("31415926535"));
     let back = ConfigRollbackRequest {
         release: 1,
         note: String::new(),
         in_steps: false,
         stages: Default::default(),
     };
-    owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], world.id(), &back).await.expect("back");
-    assert_eq!(shown(&world, "shop", "db/dsn").await.as_deref(), Some(VALUE));
+    owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], test_server.id(), &back).await.expect("back");
+    assert_eq!(shown(&test_server, "shop", "db/dsn").await.as_deref(), Some(VALUE));
 
     // Who forgets to say that it is a secret is refused, and that is written down without it, too.
     let (status, _) =
-        problem(call(&world, "PUT", "/shop/values/db%2Fdsn").json(&json!({ "value": VALUE }))).await;
+        problem(call(&test_server, "PUT", "/shop/values/db%2Fdsn").json(&json!({ "value": VALUE }))).await;
     assert_eq!(status, 422);
-    let raw = call(&world, "PUT", "/shop/values/db%2Fdsn").header("content-type", "text/plain");
+    let raw = call(&test_server, "PUT", "/shop/values/db%2Fdsn").header("content-type", "text/plain");
     let (status, _) = problem(raw.body("31415926535")).await;
     assert_eq!(status, 422);
-    let all = everything(&world).await;
+    let all = everything(&test_server).await;
     assert!(all.contains("db/dsn"), "names are no secret");
     assert!(all.contains(r#""bytes":"[sealed]""#), "events do not even tell how long it is");
     for hidden in ["sw0rdf1sh", "31415926535"] {
@@ -476,61 +525,63 @@ async fn a_secret_of_configuration_is_sealed_and_read_by_nobody_without_the_scop
 }
 
 #[tokio::test]
-async fn what_was_a_secret_is_written_for_all_to_read_only_if_somebody_says_so() {
+async fn making_secret_plaintext_requires_explicit_type() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
+    let test_server = sealing_world(dir.path()).await;
     for at in ["shop", "shop/eu"] {
-        config::make(&world, at, NamespaceSettings::default()).await;
+        config::make(&test_server, at, NamespaceSettings::default()).await;
     }
-    config::write(&world, "shop", vec![secret("a", json!("first"))]).await.expect("written");
+    config::write(&test_server, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let is_refused = async |at: &str| {
-        let put = call(&world, "PUT", &format!("/{}/values/a", at.replace('/', "%2F")));
+        let put = call(&test_server, "PUT", &format!("/{}/values/a", at.replace('/', "%2F")));
         assert_eq!(problem(put.json(&json!({ "value": "second" }))).await.0, 422, "{at}");
-        let several = config::write(&world, at, vec![config::set("a", json!("second"))]).await;
+        let several = config::write(&test_server, at, vec![config::set("a", json!("second"))]).await;
         assert_eq!(code(several), Some(Code::InvalidValue), "{at}");
     };
     is_refused("shop/eu").await;
     let gone = EditBody { put: PutBody::Inherit, ..config::set("a", Json::Null) };
-    config::write(&world, "shop", vec![gone]).await.expect("taken away");
+    config::write(&test_server, "shop", vec![gone]).await.expect("taken away");
     is_refused("shop").await;
     is_refused("shop/eu").await;
-    let said =
+    let body =
         ValueBody { kind: Some(ValueKind::String), value: json!("second"), description: None, tags: None };
-    let plain = EditBody { put: PutBody::Set(said), ..config::set("a", Json::Null) };
-    config::write(&world, "shop", vec![plain]).await.expect("somebody means it");
-    config::write(&world, "shop/eu", vec![config::set("a", json!("third"))]).await.expect("it is none now");
+    let plain = EditBody { put: PutBody::Set(body), ..config::set("a", Json::Null) };
+    config::write(&test_server, "shop", vec![plain]).await.expect("somebody means it");
+    config::write(&test_server, "shop/eu", vec![config::set("a", json!("third"))])
+        .await
+        .expect("it is none now");
 }
 
 #[tokio::test]
-async fn what_is_typed_into_a_form_stays_what_it_was_though_nobody_says_what_that_is() {
+async fn form_write_without_type_keeps_existing_type() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    config::make(&world, "shop", NamespaceSettings::default()).await;
+    let test_server = sealing_world(dir.path()).await;
+    config::make(&test_server, "shop", NamespaceSettings::default()).await;
     let before = vec![secret("a", json!("first")), config::set("b", json!(5))];
-    config::write(&world, "shop", before).await.expect("written");
-    let visitor = Visitor::new(&world, OWNER).await;
+    config::write(&test_server, "shop", before).await.expect("written");
+    let visitor = Visitor::new(&test_server, OWNER).await;
     for (key, value) in [("a", "hunter2"), ("b", "6"), ("c", "new")] {
         let fields = [("namespace", "shop"), ("key", key), ("kind", ""), ("value", value), ("note", "why")];
         let (status, text) = visitor.send("/config/shop", "write-value", &fields).await;
         assert_eq!(status, StatusCode::OK, "{text}");
         assert!(!text.contains("hunter2"), "{text}");
     }
-    assert_eq!(shown(&world, "shop", "a").await.as_deref(), Some("hunter2"));
-    let rows = world.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
+    assert_eq!(shown(&test_server, "shop", "a").await.as_deref(), Some("hunter2"));
+    let rows = test_server.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
     let rows: Vec<_> = rows.expect("rows").into_iter().map(|row| (row.kind, row.value)).collect();
     let [secret, number, text] = [ValueKind::Secret, ValueKind::Number, ValueKind::String];
     assert_eq!(rows, [(secret, Json::Null), (number, json!(6)), (text, json!("new"))]);
 }
 
 #[tokio::test]
-async fn a_secret_that_was_taken_away_and_is_typed_again_is_shown_on_no_page() {
+async fn retyped_removed_secret_is_rejected_and_not_echoed() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    config::make(&world, "shop", NamespaceSettings::default()).await;
-    config::write(&world, "shop", vec![secret("a", json!("first"))]).await.expect("written");
+    let test_server = sealing_world(dir.path()).await;
+    config::make(&test_server, "shop", NamespaceSettings::default()).await;
+    config::write(&test_server, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let gone = EditBody { put: PutBody::Inherit, ..config::set("a", Json::Null) };
-    config::write(&world, "shop", vec![gone]).await.expect("taken away");
-    let visitor = Visitor::new(&world, OWNER).await;
+    config::write(&test_server, "shop", vec![gone]).await.expect("taken away");
+    let visitor = Visitor::new(&test_server, OWNER).await;
     let (at, as_it_is) = ("/config/shop", [("namespace", "shop"), ("kind", ""), ("note", "why")]);
     let typed = [&as_it_is[..], &[("key", "a"), ("value", "hunter2")]].concat();
     let (status, text) = visitor.send(at, "write-value", &typed).await;
@@ -544,7 +595,7 @@ async fn a_secret_that_was_taken_away_and_is_typed_again_is_shown_on_no_page() {
         "an empty value takes no other's place: {text}"
     );
     // Another value has the place, or no key has such a name: it is no secret.
-    config::write(&world, "shop", vec![config::set("c", json!("before"))]).await.expect("written");
+    config::write(&test_server, "shop", vec![config::set("c", json!("before"))]).await.expect("written");
     for other in [("c", "no tag!"), ("no key!", "")] {
         let other = [("key", other.0), ("tags", other.1), ("value", "readable"), ("from_page", at)];
         let (status, text) = visitor.send(at, "write-value", &[&as_it_is[..], &other].concat()).await;
@@ -561,9 +612,9 @@ async fn a_secret_that_was_taken_away_and_is_typed_again_is_shown_on_no_page() {
     let (edits, stages) = (vec![config::set("c", json!("after"))], "50%;100%".parse().expect("stages"));
     let staged = StagedWriteRequest { edits, note: String::new(), stages, only_if: Vec::new() };
     let (org, shop) = (main_org(), path("shop"));
-    world
+    test_server
         .owner()
-        .write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &shop], world.id(), &staged)
+        .write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &shop], test_server.id(), &staged)
         .await
         .expect("it goes out");
     let other = [("key", "d"), ("value", "readable"), ("from_page", at)];
@@ -572,46 +623,47 @@ async fn a_secret_that_was_taken_away_and_is_typed_again_is_shown_on_no_page() {
 }
 
 #[tokio::test]
-async fn a_secret_that_is_written_back_as_it_is_shown_stays_what_it_was() {
+async fn writing_back_masked_secret_keeps_its_value() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    config::make(&world, "shop", NamespaceSettings::default()).await;
-    let (org, shop, owner) = (main_org(), path("shop"), world.owner());
-    let nothing = config::write(&world, "shop", vec![secret("a", Json::Null)]).await;
+    let test_server = sealing_world(dir.path()).await;
+    config::make(&test_server, "shop", NamespaceSettings::default()).await;
+    let (org, shop, owner) = (main_org(), path("shop"), test_server.owner());
+    let nothing = config::write(&test_server, "shop", vec![secret("a", Json::Null)]).await;
     assert_eq!(code(nothing), Some(Code::InvalidValue), "there is none that could stay");
-    config::write(&world, "shop", vec![secret("a", json!("first"))]).await.expect("written");
+    config::write(&test_server, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let mut described = secret("a", Json::Null);
     if let PutBody::Set(body) = &mut described.put {
         body.description = Some("for the database".into());
     }
-    config::write(&world, "shop", vec![described]).await.expect("written");
-    assert_eq!(shown(&world, "shop", "a").await.as_deref(), Some("first"));
+    config::write(&test_server, "shop", vec![described]).await.expect("written");
+    assert_eq!(shown(&test_server, "shop", "a").await.as_deref(), Some("first"));
 
     let draft = DraftRequest { title: "another".into(), edits: vec![secret("a", json!("second"))] };
-    let drafted = owner.write(routes::DRAFT, &[&org, &shop], world.id(), &draft).await.expect("drafted");
+    let drafted =
+        owner.write(routes::DRAFT, &[&org, &shop], test_server.id(), &draft).await.expect("drafted");
     let change: ChangeId = drafted.result.change.expect("a change");
     let view = owner.change(&org, change).await.expect("a difference");
     let PutBody::Set(proposed) = &view.edits[0].proposed else { panic!("{view:?}") };
     assert_eq!((proposed.kind, &proposed.value), (Some(ValueKind::Secret), &Json::Null));
     // The edit as it is shown, with the draft's secret in it and not the one that holds.
     let again = ChangeEdit { edits: vec![secret("a", Json::Null)], ..ChangeEdit::default() };
-    owner.write(routes::CHANGE_EDIT, &[&org, &change], world.id(), &again).await.expect("edited");
-    owner.order(routes::CHANGE_SUBMIT, &[&org, &change], world.id()).await.expect("submitted");
-    owner.order(routes::CHANGE_PUBLISH, &[&org, &change], world.id()).await.expect("published");
-    assert_eq!(shown(&world, "shop", "a").await.as_deref(), Some("second"));
+    owner.write(routes::CHANGE_EDIT, &[&org, &change], test_server.id(), &again).await.expect("edited");
+    owner.order(routes::CHANGE_SUBMIT, &[&org, &change], test_server.id()).await.expect("submitted");
+    owner.order(routes::CHANGE_PUBLISH, &[&org, &change], test_server.id()).await.expect("published");
+    assert_eq!(shown(&test_server, "shop", "a").await.as_deref(), Some("second"));
 }
 
 #[tokio::test]
-async fn a_request_with_a_secret_of_configuration_leaves_no_fingerprint_of_it() {
+async fn config_secret_request_leaves_no_fingerprint() {
     let dir = tempfile::tempdir().expect("a directory");
-    let world = sealing_world(dir.path()).await;
-    config::make(&world, "shop", NamespaceSettings::default()).await;
+    let test_server = sealing_world(dir.path()).await;
+    config::make(&test_server, "shop", NamespaceSettings::default()).await;
     let (org, shop) = (main_org(), path("shop"));
     let hash = async |edit: EditBody| {
-        let id = world.id();
+        let id = test_server.id();
         let request = WriteRequest { edits: vec![edit], note: String::new(), only_if: Vec::new() };
-        world.owner().write(routes::VALUES_WRITE, &[&org, &shop], id, &request).await.expect("written");
-        world.core.state().requests.get(id).expect("decided").body
+        test_server.owner().write(routes::VALUES_WRITE, &[&org, &shop], id, &request).await.expect("written");
+        test_server.core.state().requests.get(id).expect("decided").body
     };
     let [one, two] = [hash(secret("a", json!("guess"))).await, hash(secret("a", json!("another"))).await];
     assert_eq!(one, two);
@@ -619,13 +671,13 @@ async fn a_request_with_a_secret_of_configuration_leaves_no_fingerprint_of_it() 
 }
 
 #[tokio::test]
-async fn without_a_master_key_no_secret_of_configuration_is_taken_and_other_values_are() {
-    let world = World::start().await;
-    config::make(&world, "shop", NamespaceSettings::default()).await;
+async fn missing_master_key_rejects_only_secret_config_values() {
+    let test_server = TestServer::start().await;
+    config::make(&test_server, "shop", NamespaceSettings::default()).await;
     let refused =
-        config::write(&world, "shop", vec![secret("a", json!("x")), config::set("b", json!(1))]).await;
+        config::write(&test_server, "shop", vec![secret("a", json!("x")), config::set("b", json!(1))]).await;
     assert_eq!(code(refused), Some(Code::SecretsSealed));
-    config::write(&world, "shop", vec![config::set("b", json!(1))]).await.expect("written");
-    let rows = world.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
+    config::write(&test_server, "shop", vec![config::set("b", json!(1))]).await.expect("written");
+    let rows = test_server.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
     assert_eq!(rows.expect("rows").len(), 1, "all or nothing");
 }

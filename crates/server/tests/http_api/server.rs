@@ -1,6 +1,6 @@
 //! The whole server, with its real log, registry client and reconcilers.
 
-use crate::http_api::world::{name, place, shop};
+use crate::http_api::test_server::{name, place, shop};
 use holdfast_api::{Client, ClientError, Code, Outcome, routes};
 use holdfast_rt::{Clock, OsRandom, Random, SystemClock};
 use holdfast_server::{Config, Server, ServerError};
@@ -54,7 +54,7 @@ pub fn id() -> RequestId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_loopback_port_speaks_tls_as_well_for_clients_behind_a_tunnel() {
+async fn loopback_port_also_accepts_tls() {
     let dir = tempfile::tempdir().expect("a folder");
     let (client, shutdown, running) = start(dir.path()).await;
     let status = client.read(routes::CLUSTER, &[]).await.expect("answered by its socket");
@@ -70,7 +70,7 @@ async fn a_loopback_port_speaks_tls_as_well_for_clients_behind_a_tunnel() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_this_machine_find_the_server_again_after_its_socket_was_removed() {
+async fn local_clients_reconnect_after_socket_removal() {
     let dir = tempfile::tempdir().expect("a folder");
     let (client, shutdown, running) = start(dir.path()).await;
     client.read(routes::HEALTH_READY, &[]).await.expect("answered");
@@ -88,7 +88,7 @@ async fn clients_of_this_machine_find_the_server_again_after_its_socket_was_remo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_answers_the_same_after_it_was_started_again() {
+async fn responses_are_unchanged_after_restart() {
     let dir = tempfile::tempdir().expect("a folder");
     let (client, shutdown, running) = start(dir.path()).await;
     let nowhere = shop(&format!("oci:{}", dir.path().join("nothing").display()));

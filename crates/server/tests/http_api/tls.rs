@@ -1,6 +1,6 @@
 //! A server over TLS: known by the fingerprint of its cluster's authority, or by its certificate and a name.
 
-use crate::http_api::world::{NODE_ONE, OWNER, World, name};
+use crate::http_api::test_server::{NODE_ONE, OWNER, TestServer, name};
 use futures_util::StreamExt;
 use holdfast_api::{Client, ClientError, Fingerprint, NodeClient, routes};
 use holdfast_server::{
@@ -8,7 +8,7 @@ use holdfast_server::{
     peer::{ApiCertificates, Authority, Identity},
     router, serve_with,
 };
-use holdfast_types::{DurationMs, NodeId, Timestamp, history::Held};
+use holdfast_types::{DurationMs, NodeId, Timestamp, plan_lineage::Held};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -25,21 +25,21 @@ fn authority(cluster: &str) -> Authority {
 }
 
 /// Serves this world over TLS as well.
-async fn serve(world: &World, identity: &Identity) -> SocketAddr {
+async fn serve(test_server: &TestServer, identity: &Identity) -> SocketAddr {
     let pin = Some(Fingerprint(identity.fingerprint().expect("a fingerprint")));
     let shown = ApiCertificates::fixed(identity.api().expect("a sound identity"));
-    serve_this(world, shown, Options { pin, ..Options::default() }).await
+    serve_this(test_server, shown, Options { pin, ..Options::default() }).await
 }
 
-async fn serve_this(world: &World, shown: ApiCertificates, options: Options) -> SocketAddr {
+async fn serve_this(test_server: &TestServer, shown: ApiCertificates, options: Options) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound");
-    let router = router(world.core.clone(), options);
+    let router = router(test_server.core.clone(), options);
     tokio::spawn(serve_with(
         Arc::new(listener.into()),
         Transport::Tls(shown),
         router,
-        world.shutdown.clone(),
+        test_server.shutdown.clone(),
     ));
     address
 }
@@ -49,22 +49,22 @@ fn at(address: SocketAddr, identity: &Identity) -> String {
 }
 
 #[tokio::test]
-async fn whoever_knows_the_fingerprint_is_served_and_a_join_secret_carries_it() {
-    let world = World::start().await;
+async fn pinned_fingerprint_connects_and_is_in_join_secret() {
+    let test_server = TestServer::start().await;
     let ours = authority("ours");
     let shown = identity(&ours);
-    let address = serve(&world, &shown).await;
+    let address = serve(&test_server, &shown).await;
     let client = Client::new(&at(address, &shown), Some(OWNER.to_owned())).expect("a client");
     assert_eq!(client.read(routes::WHOAMI, &[]).await.expect("served").org, Some(name("main")));
     assert_eq!(client.server(), at(address, &shown));
     // Another member's certificate is as good: all have one authority.
     let other = ours.issue(NodeId::from_u128(8), Timestamp::from_ms(1_700_000_000_000)).expect("issued");
-    let second = serve(&world, &other).await;
+    let second = serve(&test_server, &other).await;
     let client = Client::new(&at(second, &shown), Some(OWNER.to_owned())).expect("a client");
     client.read(routes::WHOAMI, &[]).await.expect("served by the other");
 
     let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
-    let receipt = client.write(routes::JOIN_TOKENS, &[], world.id(), &request).await.expect("made");
+    let receipt = client.write(routes::JOIN_TOKENS, &[], test_server.id(), &request).await.expect("made");
     let secret = receipt.result.secret.expect("a secret");
     let pin = Fingerprint(shown.fingerprint().expect("a fingerprint")).to_string();
     assert!(secret.starts_with("hf") && secret.ends_with(&format!(".{pin}")), "{secret}");
@@ -75,15 +75,15 @@ async fn whoever_knows_the_fingerprint_is_served_and_a_join_secret_carries_it() 
 }
 
 #[tokio::test]
-async fn another_authority_is_refused_with_both_shown_and_is_sent_nothing() {
-    let world = World::start().await;
+async fn wrong_ca_is_rejected_with_both_fingerprints() {
+    let test_server = TestServer::start().await;
     let (ours, theirs) = (identity(&authority("ours")), identity(&authority("theirs")));
-    let head = world.core.head().event;
-    let address = serve(&world, &theirs).await;
+    let head = test_server.core.head().event;
+    let address = serve(&test_server, &theirs).await;
     let client = Client::new(&at(address, &ours), Some(OWNER.to_owned())).expect("a client");
     let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
     let error = client
-        .write(routes::JOIN_TOKENS, &[], world.id(), &request)
+        .write(routes::JOIN_TOKENS, &[], test_server.id(), &request)
         .await
         .expect_err("not the one that is meant");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
@@ -92,7 +92,7 @@ async fn another_authority_is_refused_with_both_shown_and_is_sent_nothing() {
         let print = Fingerprint(identity.fingerprint().expect("a fingerprint")).to_string();
         assert!(text.contains(&print), "{text}");
     }
-    assert_eq!(world.core.head().event, head);
+    assert_eq!(test_server.core.head().event, head);
     // Without a fingerprint the roots of this machine are asked, and none knows it.
     let unpinned = Client::new(&format!("https://{address}"), Some(OWNER.to_owned())).expect("a client");
     let error = unpinned.read(routes::WHOAMI, &[]).await.expect_err("nobody vouches for it");
@@ -102,8 +102,8 @@ async fn another_authority_is_refused_with_both_shown_and_is_sent_nothing() {
 
 /// The authority's own certificate in the chain proves nothing: it has to have issued the other one.
 #[tokio::test]
-async fn showing_the_authority_without_its_signature_is_not_enough() {
-    let world = World::start().await;
+async fn rejects_chain_not_signed_by_presented_ca() {
+    let test_server = TestServer::start().await;
     let (ours, theirs) = (identity(&authority("ours")), identity(&authority("theirs")));
     let pem = |text: &str| -> rustls::pki_types::CertificateDer<'static> {
         rustls::pki_types::pem::PemObject::from_pem_slice(text.as_bytes()).expect("a certificate")
@@ -118,7 +118,7 @@ async fn showing_the_authority_without_its_signature_is_not_enough() {
         .with_no_client_auth()
         .with_single_cert(chain, key)
         .expect("a configuration");
-    let address = serve_this(&world, ApiCertificates::fixed(config), Options::default()).await;
+    let address = serve_this(&test_server, ApiCertificates::fixed(config), Options::default()).await;
     let client = Client::new(&at(address, &ours), Some(OWNER.to_owned())).expect("a client");
     let error =
         client.read(routes::WHOAMI, &[]).await.expect_err("it was not issued by the one that is meant");
@@ -126,15 +126,15 @@ async fn showing_the_authority_without_its_signature_is_not_enough() {
 }
 
 #[tokio::test]
-async fn plain_http_is_told_that_tls_is_spoken_and_silence_holds_nobody_up() {
-    let world = World::start().await;
+async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
+    let test_server = TestServer::start().await;
     let ours = identity(&authority("ours"));
-    let address = serve(&world, &ours).await;
+    let address = serve(&test_server, &ours).await;
     // One that says nothing at all keeps no other from being served.
     let silent = TcpStream::connect(address).await.expect("connected");
     let mut plain = TcpStream::connect(address).await.expect("connected");
-    let asked = format!("GET /v1/whoami HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {OWNER}\r\n\r\n");
-    plain.write_all(asked.as_bytes()).await.expect("sent");
+    let request = format!("GET /v1/whoami HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {OWNER}\r\n\r\n");
+    plain.write_all(request.as_bytes()).await.expect("sent");
     let mut answer = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(10), plain.read_to_end(&mut answer)).await;
     read.expect("it is closed").expect("a whole answer");
@@ -157,7 +157,7 @@ async fn plain_http_is_told_that_tls_is_spoken_and_silence_holds_nobody_up() {
     // The other way round, too.
     let known = at(address, &ours);
     let (_, pin) = known.split_once('#').expect("a fingerprint");
-    let encrypted = format!("{}#{pin}", world.url().replace("http://", "https://"));
+    let encrypted = format!("{}#{pin}", test_server.url().replace("http://", "https://"));
     let client = Client::new(&encrypted, None).expect("a client");
     let error = client.read(routes::WHOAMI, &[]).await.expect_err("there is no TLS").to_string();
     assert!(error.contains("speaks no TLS"), "{error}");
@@ -168,16 +168,16 @@ async fn plain_http_is_told_that_tls_is_spoken_and_silence_holds_nobody_up() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_ends_is_replaced_while_the_server_runs() {
-    let world = World::start().await;
+async fn expiring_certificate_is_renewed_at_runtime() {
+    let test_server = TestServer::start().await;
     let now = holdfast_rt::Clock::now(&holdfast_rt::SystemClock);
     // This server's clock was so far behind that what it makes has ended for everybody else.
-    let behind = now.minus(holdfast_server::API_CERTIFICATE_LIFE).minus(DurationMs::from_secs(3600));
+    let behind = now.minus(holdfast_server::API_CERTIFICATE_TTL).minus(DurationMs::from_secs(3600));
     let clock = Arc::new(holdfast_rt::SimClock::new(behind));
     let ours = Authority::make("ours", behind).expect("an authority");
     let print = identity(&ours).fingerprint().expect("a fingerprint");
     let shown = ApiCertificates::issued(ours, Vec::new(), clock.clone());
-    let address = serve_this(&world, shown, Options::default()).await;
+    let address = serve_this(&test_server, shown, Options::default()).await;
     let client = Client::new(&format!("https://{address}#{}", Fingerprint(print)), Some(OWNER.to_owned()));
     let client = client.expect("a client");
     let error = client.read(routes::WHOAMI, &[]).await.expect_err("it has ended").to_string();
@@ -200,13 +200,13 @@ fn with_authority(
 }
 
 #[tokio::test]
-async fn whoever_has_the_authoritys_certificate_goes_by_address_and_name_from_tls_1_2_on() {
-    let world = World::start().await;
+async fn ca_certificate_verifies_ip_and_name_from_tls_1_2() {
+    let test_server = TestServer::start().await;
     let ours = authority("ours");
     let known = identity(&ours);
     let names = holdfast_server::peer::hosts(["one.example:7071"]);
     let shown = ApiCertificates::issued(ours, names, Arc::new(holdfast_rt::SystemClock));
-    let address = serve_this(&world, shown, Options::default()).await;
+    let address = serve_this(&test_server, shown, Options::default()).await;
     let greet = async |config: Arc<rustls::ClientConfig>, name: &'static str| {
         let stream = TcpStream::connect(address).await.expect("connected");
         let name = rustls::pki_types::ServerName::try_from(name).expect("a name");

@@ -2,7 +2,7 @@
 
 use crate::http_api::{
     secrets::{KEYS, key_file},
-    world::*,
+    test_server::*,
 };
 use holdfast_api::{
     ActDone, ApplyRequest, AuditQuery, BackupStoreRequest, ClientError, Code, ConfirmedBy, EventsQuery,
@@ -53,25 +53,29 @@ fn ready() -> VolumeReport {
 }
 
 /// A server with a master key, two nodes with room, `shop`, and the detached volume `data` on node one.
-struct Scene {
-    world: World,
+struct VolumeFixture {
+    test_server: TestServer,
     data: VolumeId,
     keys: tempfile::TempDir,
 }
 
-impl Scene {
+impl VolumeFixture {
     async fn start() -> Self {
-        let (world, keys) =
-            (World::audited(&SimDisk::new(1)).await, tempfile::tempdir().expect("a directory"));
-        world.core.set_keyring(Keyring::new(Source::File(key_file(keys.path(), &KEYS[..1]))).await);
+        let (test_server, keys) =
+            (TestServer::audited(&SimDisk::new(1)).await, tempfile::tempdir().expect("a directory"));
+        test_server.core.set_keyring(Keyring::new(Source::File(key_file(keys.path(), &KEYS[..1]))).await);
         let first = shop_with(IMAGE, json!([]));
-        world.owner().write(routes::APPLY, &[&"main"], world.id(), &first).await.expect("applied");
-        let mut scene = Self { world, data: VolumeId::from_u128(0), keys };
-        scene.lease(NODE_ONE, mib(1000), None).await;
-        scene.lease(NODE_TWO, mib(1000), None).await;
+        test_server
+            .owner()
+            .write(routes::APPLY, &[&"main"], test_server.id(), &first)
+            .await
+            .expect("applied");
+        let mut fixture = Self { test_server, data: VolumeId::from_u128(0), keys };
+        fixture.lease(NODE_ONE, mib(1000), None).await;
+        fixture.lease(NODE_TWO, mib(1000), None).await;
         let request = json!({ "name": "data", "size": "100Mi", "node": "one" });
-        scene.data = scene.create(request).await.expect("created").result.volume.expect("its id");
-        scene
+        fixture.data = fixture.create(request).await.expect("created").result.volume.expect("its id");
+        fixture
     }
 
     async fn lease(&self, node: &str, room: ByteSize, usage: Option<Usage>) {
@@ -88,17 +92,19 @@ impl Scene {
             images: None,
             volumes: Some(NodeVolumes { room, unsupported: None, usage }),
         };
-        self.world.node(node).renew(&lease).await.expect("renewed");
+        self.test_server.node(node).renew(&lease).await.expect("renewed");
     }
 
     async fn report(&self, node: &str, volume: VolumeId, report: VolumeReport) {
-        self.world.node(node).report_volumes(&[(volume, report)].into()).await.expect("reported");
+        self.test_server.node(node).report_volumes(&[(volume, report)].into()).await.expect("reported");
     }
 
     async fn create(&self, body: Value) -> Result<Receipt, Problem> {
-        let (body, world) = (serde_json::from_value(body).expect("a request"), &self.world);
-        let created =
-            world.owner().write(routes::VOLUME_CREATE, &[&"main", &"shop", &"prod"], world.id(), &body).await;
+        let (body, test_server) = (serde_json::from_value(body).expect("a request"), &self.test_server);
+        let created = test_server
+            .owner()
+            .write(routes::VOLUME_CREATE, &[&"main", &"shop", &"prod"], test_server.id(), &body)
+            .await;
         created.map_err(refusal)
     }
 
@@ -108,16 +114,16 @@ impl Scene {
         operation: Write<I>,
         body: Value,
     ) -> Result<Receipt, Problem> {
-        let (body, world) = (serde_json::from_value(body).expect("a request"), &self.world);
-        world
+        let (body, test_server) = (serde_json::from_value(body).expect("a request"), &self.test_server);
+        test_server
             .owner()
-            .write(operation, &[&"main", &"shop", &"prod", &"data"], world.id(), &body)
+            .write(operation, &[&"main", &"shop", &"prod", &"data"], test_server.id(), &body)
             .await
             .map_err(refusal)
     }
 
     async fn row(&self, volume: &str) -> VolumeRow {
-        self.world
+        self.test_server
             .owner()
             .read(routes::VOLUME, &[&"main", &"shop", &"prod", &volume])
             .await
@@ -125,14 +131,14 @@ impl Scene {
     }
 
     async fn list(&self, query: VolumesQuery) -> Vec<VolumeRow> {
-        self.world.owner().rows_with(routes::VOLUMES, &[&"main"], &query).await.expect("volumes")
+        self.test_server.owner().rows_with(routes::VOLUMES, &[&"main"], &query).await.expect("volumes")
     }
 
     async fn set_store(&self, body: Value) -> Result<Receipt, Problem> {
         let body: BackupStoreRequest = serde_json::from_value(body).expect("a request");
-        self.world
+        self.test_server
             .owner()
-            .write(routes::BACKUP_STORE_SET, &[&"main"], self.world.id(), &body)
+            .write(routes::BACKUP_STORE_SET, &[&"main"], self.test_server.id(), &body)
             .await
             .map_err(refusal)
     }
@@ -140,7 +146,7 @@ impl Scene {
     /// Sets a store, and reports a proven backup of now, which it returns.
     async fn back_up(&self) -> Backup {
         self.set_store(json!({ "url": STORE, "password": "first-password" })).await.expect("set");
-        let at = self.world.clock.now();
+        let at = self.test_server.clock.now();
         let backup = Backup {
             id: "ab".repeat(32),
             repository: format!("{STORE}/{}", self.data),
@@ -163,19 +169,23 @@ impl Scene {
     async fn lose(&self, node: NodeId) -> Timestamp {
         let offline = Command::Node(NodeCommand::SetHealth { node, health: NodeHealth::Offline });
         assert!(matches!(
-            self.world.core.submit(offline, Actor::System, None).await,
+            self.test_server.core.submit(offline, Actor::System, None).await,
             Answer::Executed { .. }
         ));
-        self.world.core.state().volumes.all[&self.data].offline.expect("offline")
+        self.test_server.core.state().volumes.all[&self.data].offline.expect("offline")
     }
 
     async fn explain(&self, path: &str, body: &Value) -> Result<Explained, Problem> {
-        self.world.owner().explain_act(path, self.world.id(), body).await.map_err(refusal)
+        self.test_server.owner().explain_act(path, self.test_server.id(), body).await.map_err(refusal)
     }
 
     async fn confirm(&self, path: &str, explained: &Explained, body: &Value) -> Result<ActDone, Problem> {
         let confirmation = Some((explained.token.as_str(), ConfirmedBy::Script));
-        self.world.owner().run_act(path, self.world.id(), confirmation, body).await.map_err(refusal)
+        self.test_server
+            .owner()
+            .run_act(path, self.test_server.id(), confirmation, body)
+            .await
+            .map_err(refusal)
     }
 
     /// Explains an act and confirms it, with all that is to be acknowledged.
@@ -189,7 +199,7 @@ impl Scene {
 
     /// Places the instance that has `data`, as the rollout does.
     async fn place(&self) -> InstanceId {
-        let (core, env) = (&self.world.core, self.world.env());
+        let (core, env) = (&self.test_server.core, self.test_server.env());
         let deploy = core.state().envs[&env].target().expect("a deploy");
         let allocate =
             InstanceCommand::AllocateReplica { env, process: name("web"), replica: 0, deploy, node: ONE };
@@ -213,25 +223,25 @@ fn assert_has(lines: &[String], parts: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_volume_shows_its_state_its_use_and_its_last_proven_copy() {
-    let scene = Scene::start().await;
-    let row = scene.row("data").await;
+async fn volume_shows_state_usage_and_last_verified_backup() {
+    let fixture = VolumeFixture::start().await;
+    let row = fixture.row("data").await;
     assert_eq!(
         (row.id, row.state, row.node.as_str(), row.used),
-        (scene.data, VolumeState::Creating, "one", None)
+        (fixture.data, VolumeState::Creating, "one", None)
     );
     assert_eq!(row.proven, "no proven copy");
-    let backup = scene.back_up().await;
-    scene.world.clock.advance(DurationMs::from_secs(6 * 3600));
+    let backup = fixture.back_up().await;
+    fixture.test_server.clock.advance(DurationMs::from_secs(6 * 3600));
     let usage =
         Usage {
             used: mib(91), free: mib(9), growth_per_day: Some(mib(3)), activity: Some("é".repeat(9000))
         };
-    scene.lease(NODE_ONE, mib(900), Some(usage)).await;
-    let row = scene.row(&scene.data.to_string()).await;
+    fixture.lease(NODE_ONE, mib(900), Some(usage)).await;
+    let row = fixture.row(&fixture.data.to_string()).await;
     assert_eq!((row.state, row.used, &row.backups), (VolumeState::Detached, Some(mib(91)), &vec![backup]));
     assert_eq!(row.proven, "last proven copy: 6 h old, restored in 41 s");
-    assert_eq!(row.full_at, Some(scene.world.clock.now().plus(DurationMs::from_secs(3 * 24 * 3600))));
+    assert_eq!(row.full_at, Some(fixture.test_server.clock.now().plus(DurationMs::from_secs(3 * 24 * 3600))));
     assert_eq!(
         row.activity.as_ref().map(|text| text.chars().count()),
         Some(holdfast_types::limits::DETAIL_CHARS)
@@ -242,14 +252,15 @@ async fn a_volume_shows_its_state_its_use_and_its_last_proven_copy() {
     );
 
     let of = |app: &str| VolumesQuery { app: Some(name(app)), limit: Some(1), ..VolumesQuery::default() };
-    scene.create(json!({ "name": "more", "size": "16Mi" })).await.expect("created");
-    let listed = scene.list(of("shop")).await;
+    fixture.create(json!({ "name": "more", "size": "16Mi" })).await.expect("created");
+    let listed = fixture.list(of("shop")).await;
     assert_eq!((listed.len(), &listed[0]), (2, &row));
-    assert_eq!(scene.list(of("other")).await, []);
-    let status = scene.world.owner().read(routes::ENV, &[&"main", &"shop", &"prod"]).await.expect("a status");
+    assert_eq!(fixture.list(of("other")).await, []);
+    let status =
+        fixture.test_server.owner().read(routes::ENV, &[&"main", &"shop", &"prod"]).await.expect("a status");
     assert_eq!(status.volumes, listed);
-    let figures = scene.world.figures().await;
-    let age = format!("holdfast_volume_proven_age_seconds{{volume=\"{}\"}} 21600\n", scene.data);
+    let figures = fixture.test_server.figures().await;
+    let age = format!("holdfast_volume_proven_age_seconds{{volume=\"{}\"}} 21600\n", fixture.data);
     assert!(
         figures.contains(&age) && figures.contains("holdfast_volumes{state=\"detached\"} 1\n"),
         "{figures}"
@@ -258,8 +269,8 @@ async fn a_volume_shows_its_state_its_use_and_its_last_proven_copy() {
 
     let condition = Condition::Damaged("bad superblock".into());
     let damaged = VolumeReport { sequence: 9, condition, backups: row.backups, ..ready() };
-    scene.report(NODE_ONE, scene.data, damaged).await;
-    let row = scene.row("data").await;
+    fixture.report(NODE_ONE, fixture.data, damaged).await;
+    let row = fixture.row("data").await;
     assert_eq!(
         (row.state, row.problems[0].what.as_str()),
         (VolumeState::Damaged, "it is damaged: bad superblock")
@@ -271,97 +282,98 @@ async fn a_volume_shows_its_state_its_use_and_its_last_proven_copy() {
 }
 
 #[tokio::test]
-async fn a_volume_gets_only_the_room_that_is_there_and_never_shrinks() {
-    let scene = Scene::start().await;
+async fn volume_is_limited_to_free_space_and_never_shrinks() {
+    let fixture = VolumeFixture::start().await;
     let code = |answer: Result<Receipt, Problem>| answer.expect_err("refused").code;
-    assert_eq!(code(scene.create(json!({ "name": "data", "size": "16Mi" })).await), Code::NameTaken);
+    assert_eq!(code(fixture.create(json!({ "name": "data", "size": "16Mi" })).await), Code::NameTaken);
     assert_eq!(
-        code(scene.create(json!({ "name": "b", "size": "901Mi", "node": "one" })).await),
+        code(fixture.create(json!({ "name": "b", "size": "901Mi", "node": "one" })).await),
         Code::NoRoom
     );
-    assert_eq!(code(scene.create(json!({ "name": "b", "size": "2Gi" })).await), Code::NoRoom);
+    assert_eq!(code(fixture.create(json!({ "name": "b", "size": "2Gi" })).await), Code::NoRoom);
     assert_eq!(
-        code(scene.create(json!({ "name": "b", "size": "16Mi", "node": "three" })).await),
+        code(fixture.create(json!({ "name": "b", "size": "16Mi", "node": "three" })).await),
         Code::NotFound
     );
-    assert_eq!(code(scene.write(routes::VOLUME_GROW, json!({ "size": "50Mi" })).await), Code::Conflict);
-    assert_eq!(code(scene.write(routes::VOLUME_GROW, json!({ "size": "1001Mi" })).await), Code::NoRoom);
-    scene.write(routes::VOLUME_GROW, json!({ "size": "1000Mi" })).await.expect("it fits");
-    assert_eq!(scene.row("data.0").await.size, mib(1000));
+    assert_eq!(code(fixture.write(routes::VOLUME_GROW, json!({ "size": "50Mi" })).await), Code::Conflict);
+    assert_eq!(code(fixture.write(routes::VOLUME_GROW, json!({ "size": "1001Mi" })).await), Code::NoRoom);
+    fixture.write(routes::VOLUME_GROW, json!({ "size": "1000Mi" })).await.expect("it fits");
+    assert_eq!(fixture.row("data.0").await.size, mib(1000));
 }
 
 #[tokio::test]
-async fn usage_wakes_no_planner_and_is_shown_only_while_its_lease_lasts() {
-    let scene = Scene::start().await;
+async fn usage_does_not_wake_planner_and_expires_with_lease() {
+    let fixture = VolumeFixture::start().await;
     let using = |used| Some(Usage { used: mib(used), ..Usage::default() });
-    scene.lease(NODE_ONE, mib(900), using(1)).await;
-    let changed = scene.world.core.heartbeats().changed();
-    scene.lease(NODE_ONE, mib(800), using(2)).await;
-    assert_eq!(scene.row("data").await.used, Some(mib(2)));
+    fixture.lease(NODE_ONE, mib(900), using(1)).await;
+    let changed = fixture.test_server.core.heartbeats().changed();
+    fixture.lease(NODE_ONE, mib(800), using(2)).await;
+    assert_eq!(fixture.row("data").await.used, Some(mib(2)));
     assert!(!changed.has_changed().expect("it runs"));
-    scene.world.clock.advance(HOUR);
-    assert_eq!(scene.row("data").await.used, None);
+    fixture.test_server.clock.advance(HOUR);
+    assert_eq!(fixture.row("data").await.used, None);
 }
 
 #[tokio::test]
-async fn a_task_has_one_number_however_often_it_is_sent_and_its_result_under_it() {
-    let scene = Scene::start().await;
-    scene.report(NODE_ONE, scene.data, ready()).await;
-    let (client, id) = (scene.world.owner(), scene.world.id());
+async fn volume_task_is_idempotent_and_result_keyed_by_number() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report(NODE_ONE, fixture.data, ready()).await;
+    let (client, id) = (fixture.test_server.owner(), fixture.test_server.id());
     let body = serde_json::from_value(json!({ "task": "snapshot" })).expect("a request");
     for _ in 0..2 {
         let receipt =
             client.write(routes::VOLUME_TASK, &[&"main", &"shop", &"prod", &"data"], id, &body).await;
         assert_eq!(receipt.expect("asked").result.task, Some(1));
     }
-    assert_eq!(scene.row("data").await.tasks.len(), 1);
+    assert_eq!(fixture.row("data").await.tasks.len(), 1);
     let snapshot = Snapshot { number: 1, at: START, before_release: None, size: mib(1), pause: HOUR };
     let results = BTreeMap::from([(1, TaskResult::Snapshot(1))]);
     let report = VolumeReport { sequence: 2, snapshots: vec![snapshot], results: results.clone(), ..ready() };
-    scene.report(NODE_ONE, scene.data, report).await;
-    let row = scene.row("data").await;
+    fixture.report(NODE_ONE, fixture.data, report).await;
+    let row = fixture.row("data").await;
     assert_eq!((row.tasks.len(), row.results, row.snapshots.len()), (0, results, 1));
-    let second = scene.write(routes::VOLUME_TASK, json!({ "task": { "delete_snapshot": 1 } })).await;
+    let second = fixture.write(routes::VOLUME_TASK, json!({ "task": { "delete_snapshot": 1 } })).await;
     assert_eq!(second.expect("asked").result.task, Some(2));
 }
 
 #[tokio::test]
-async fn attach_and_detach_deploy_the_pinned_image_and_the_deploy_tells_the_gap() {
-    let scene = Scene::start().await;
-    scene.report(NODE_ONE, scene.data, ready()).await;
-    scene.world.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
+async fn attach_and_detach_deploy_pinned_image_and_show_downtime() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report(NODE_ONE, fixture.data, ready()).await;
+    fixture.test_server.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
     let attach =
-        |process, path| scene.write(routes::VOLUME_ATTACH, json!({ "process": process, "path": path }));
+        |process, path| fixture.write(routes::VOLUME_ATTACH, json!({ "process": process, "path": path }));
     assert_eq!(attach("db", "/data").await.expect_err("no such process").code, Code::NoSuchProcess);
     assert_eq!(attach("web", "data").await.expect_err("not absolute").code, Code::InvalidManifest);
-    let attached = scene.attach().await.result;
+    let attached = fixture.attach().await.result;
     assert_eq!((attached.release_number, attached.image), (Some(2), Some(pinned(IMAGE))));
     assert_eq!(attach("web", "/other").await.expect_err("it is attached").code, Code::Conflict);
-    assert_eq!(scene.row("data").await.state, VolumeState::Attached);
+    assert_eq!(fixture.row("data").await.state, VolumeState::Attached);
 
-    let instance = scene.place().await;
+    let instance = fixture.place().await;
     let handover = Some(Handover { to: instance, at: START, gap: DurationMs::from_ms(320) });
-    scene.report(NODE_ONE, scene.data, VolumeReport { sequence: 2, handover, ..ready() }).await;
-    let row = scene.row("data").await;
+    fixture.report(NODE_ONE, fixture.data, VolumeReport { sequence: 2, handover, ..ready() }).await;
+    let row = fixture.row("data").await;
     assert_eq!((row.state, row.attachment.and_then(|it| it.instance)), (VolumeState::InUse, Some(instance)));
     let deploy = attached.deploy.expect("a deploy to follow");
-    let deploy = scene.world.owner().read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &deploy]).await;
+    let deploy =
+        fixture.test_server.owner().read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &deploy]).await;
     assert_has(&deploy.expect("a deploy").steps, &["volume data was handed over with a gap of 320ms"]);
 
-    let detached = scene.write(routes::VOLUME_DETACH, Value::Null).await.expect("detached").result;
-    let release = &scene.world.core.state().releases[&detached.release.expect("a release")];
+    let detached = fixture.write(routes::VOLUME_DETACH, Value::Null).await.expect("detached").result;
+    let release = &fixture.test_server.core.state().releases[&detached.release.expect("a release")];
     assert_eq!((release.manifest.volumes.len(), &release.image), (0, &pinned(IMAGE)));
     assert!(detached.deploy.is_some());
-    assert_eq!(scene.row("data").await.id, scene.data, "nothing is deleted");
+    assert_eq!(fixture.row("data").await.id, fixture.data, "nothing is deleted");
 }
 
 #[tokio::test]
-async fn a_plan_says_what_happens_to_volumes() {
-    let scene = Scene::start().await;
-    scene.attach().await;
+async fn plan_shows_volume_changes() {
+    let fixture = VolumeFixture::start().await;
+    fixture.attach().await;
     let volume = |name: &str, size| json!({ "name": name, "process": "web", "path": format!("/{name}"), "size": size });
     let plan = async |image, volumes| {
-        scene.world.owner().plan(&name("main"), &shop_with(image, volumes)).await.expect("a plan")
+        fixture.test_server.owner().plan(&name("main"), &shop_with(image, volumes)).await.expect("a plan")
     };
     let same = plan(IMAGE, json!([volume("data", "100Mi")])).await;
     assert_eq!((same.changes, same.warnings), (vec![], vec![]));
@@ -379,22 +391,22 @@ async fn a_plan_says_what_happens_to_volumes() {
 }
 
 #[tokio::test]
-async fn a_restore_from_a_lost_node_names_the_lost_writes_and_needs_the_word_that_it_is_off() {
-    let scene = Scene::start().await;
-    let backup = scene.back_up().await;
-    scene.attach().await;
-    scene.place().await;
-    scene.world.clock.advance(HOUR);
-    let lost = scene.lose(ONE).await;
-    let row = scene.row("data").await;
+async fn lost_node_restore_shows_data_loss_and_needs_confirmation() {
+    let fixture = VolumeFixture::start().await;
+    let backup = fixture.back_up().await;
+    fixture.attach().await;
+    fixture.place().await;
+    fixture.test_server.clock.advance(HOUR);
+    let lost = fixture.lose(ONE).await;
+    let row = fixture.row("data").await;
     assert_eq!((row.state, row.node_online), (VolumeState::NodeLost, false));
     assert!(row.problems[0].hint.ends_with("holdfast volumes restore data --to NODE"), "{row:?}");
-    let confirm_lost = scene.explain("/v1/nodes/one/confirm-lost", &json!({})).await.expect("explained");
+    let confirm_lost = fixture.explain("/v1/nodes/one/confirm-lost", &json!({})).await.expect("explained");
     assert_has(&confirm_lost.will, &["its 0 instances", "volume shop/prod/data stays on one"]);
 
     let (path, body) = (format!("{DATA}/restore"), json!({ "to": "two", "reason": "it burnt" }));
-    assert!(scene.explain(&path, &json!({})).await.expect_err("where to?").detail.contains("--to"));
-    let explained = scene.explain(&path, &body).await.expect("explained");
+    assert!(fixture.explain(&path, &json!({})).await.expect_err("where to?").detail.contains("--to"));
+    let explained = fixture.explain(&path, &body).await.expect("explained");
     let window = format!("lost: all that was written from {} to {lost}", backup.at);
     assert_has(
         &explained.irreversible,
@@ -404,32 +416,37 @@ async fn a_restore_from_a_lost_node_names_the_lost_writes_and_needs_the_word_tha
         (&explained.facts["lost_from"], &explained.facts["lost_to"]),
         (&json!(backup.at), &json!(lost))
     );
-    let silent = scene.confirm(&path, &explained, &body).await.expect_err("nothing is acknowledged");
+    let silent = fixture.confirm(&path, &explained, &body).await.expect_err("nothing is acknowledged");
     assert_eq!(silent.code, Code::AcknowledgementRequired);
     let body = json!({ "to": "two", "reason": "it burnt", "acknowledge": ["one is off"] });
-    scene.confirm(&path, &explained, &body).await.expect("done");
+    fixture.confirm(&path, &explained, &body).await.expect("done");
 
-    let new = scene.row("data").await.replaced_by.expect("a restore under way");
-    assert_eq!(scene.row(&new.to_string()).await.state, VolumeState::Restoring);
-    scene.report(NODE_TWO, new, ready()).await;
-    let (row, old) = (scene.row("data").await, scene.row(&scene.data.to_string()).await);
+    let new = fixture.row("data").await.replaced_by.expect("a restore under way");
+    assert_eq!(fixture.row(&new.to_string()).await.state, VolumeState::Restoring);
+    fixture.report(NODE_TWO, new, ready()).await;
+    let (row, old) = (fixture.row("data").await, fixture.row(&fixture.data.to_string()).await);
     assert_eq!((row.id, row.node.as_str(), row.last_proven()), (new, "two", Some(&backup)));
     assert_eq!((old.state, old.attachment), (VolumeState::Fenced, None));
-    let fenced = scene.world.node(NODE_ONE).backup_store(scene.data).await.expect_err("it is fenced");
+    let fenced =
+        fixture.test_server.node(NODE_ONE).backup_store(fixture.data).await.expect_err("it is fenced");
     assert_eq!(fenced.code(), Some(Code::NotFound));
-    let audit =
-        scene.world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
+    let audit = fixture
+        .test_server
+        .owner()
+        .read_with(routes::AUDIT, &[], &AuditQuery::default())
+        .await
+        .expect("a page");
     let done = audit.rows.iter().find(|row| row.act.as_deref() == Some("volume.restore_started"));
     let confirmation = done.and_then(|row| row.confirmation.clone()).expect("who confirmed");
     assert_eq!(confirmation.acknowledged, ["partial_view_removes_nothing"]);
 }
 
 #[tokio::test]
-async fn a_restore_reads_the_source_that_was_explained_and_no_other() {
-    let scene = Scene::start().await;
+async fn restore_reads_only_the_explained_source() {
+    let fixture = VolumeFixture::start().await;
     let path = format!("{DATA}/restore");
-    assert_eq!(scene.explain(&path, &json!({})).await.expect_err("no backup").code, Code::NoProvenBackup);
-    let first = scene.back_up().await;
+    assert_eq!(fixture.explain(&path, &json!({})).await.expect_err("no backup").code, Code::NoProvenBackup);
+    let first = fixture.back_up().await;
     for (body, code) in [
         (json!({ "snapshot": 1, "backup": "ab" }), Code::InvalidRequest),
         (json!({ "foreign": true }), Code::InvalidRequest),
@@ -437,95 +454,101 @@ async fn a_restore_reads_the_source_that_was_explained_and_no_other() {
         (json!({ "backup": "cd" }), Code::NotFound),
         (json!({ "repository": "s3://key:secret@bucket/x" }), Code::InvalidValue),
     ] {
-        assert_eq!(scene.explain(&path, &body).await.expect_err("refused").code, code, "{body}");
+        assert_eq!(fixture.explain(&path, &body).await.expect_err("refused").code, code, "{body}");
     }
-    let explained = scene.explain(&path, &json!({})).await.expect("explained");
+    let explained = fixture.explain(&path, &json!({})).await.expect("explained");
     assert_has(&explained.will, &["backup abababab"]);
     assert_eq!(explained.overrides, []);
     let second = Backup { id: "cd".repeat(32), at: first.at.plus(HOUR), ..first.clone() };
-    scene
-        .report(NODE_ONE, scene.data, VolumeReport { sequence: 6, backups: vec![first, second], ..ready() })
+    fixture
+        .report(NODE_ONE, fixture.data, VolumeReport { sequence: 6, backups: vec![first, second], ..ready() })
         .await;
-    let stale = scene.confirm(&path, &explained, &json!({})).await.expect_err("another backup");
+    let stale = fixture.confirm(&path, &explained, &json!({})).await.expect_err("another backup");
     assert_eq!(stale.code, Code::ConfirmationStale);
 
     // After the loss of a whole cluster no volume has the name.
     let (path, body) =
         (DATA.replace("data", "old") + "/restore", json!({ "repository": "/mnt/x", "size": "50Mi" }));
-    assert_has(&scene.act(&path, body).await.will, &["if this cluster made it", "nothing is lost"]);
-    assert_eq!(scene.row("old").await.state, VolumeState::Restoring);
+    assert_has(&fixture.act(&path, body).await.will, &["if this cluster made it", "nothing is lost"]);
+    assert_eq!(fixture.row("old").await.state, VolumeState::Restoring);
 }
 
 #[tokio::test]
-async fn a_volume_without_a_proven_backup_is_deleted_only_by_force_and_never_with_its_app_or_node() {
-    let scene = Scene::start().await;
-    scene.report(NODE_ONE, scene.data, ready()).await;
+async fn deleting_volume_without_verified_backup_requires_force() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report(NODE_ONE, fixture.data, ready()).await;
     assert_has(
-        &scene.act("/v1/nodes/one/disable", json!({})).await.will,
+        &fixture.act("/v1/nodes/one/disable", json!({})).await.will,
         &["volume shop/prod/data stays on one"],
     );
     for path in
         ["/v1/orgs/main/apps/shop/envs/prod/delete", "/v1/orgs/main/apps/shop/delete", "/v1/nodes/one/remove"]
     {
-        let refused = scene.explain(path, &json!({})).await.expect_err("it has a volume");
+        let refused = fixture.explain(path, &json!({})).await.expect_err("it has a volume");
         assert!(refused.detail.contains("still has volumes: shop/prod/data"), "{refused:?}");
     }
     let path = format!("{DATA}/delete");
-    assert_eq!(scene.explain(&path, &json!({})).await.expect_err("no backup").code, Code::NoProvenBackup);
-    let forced = scene.act(&path, json!({ "force": true })).await;
+    assert_eq!(fixture.explain(&path, &json!({})).await.expect_err("no backup").code, Code::NoProvenBackup);
+    let forced = fixture.act(&path, json!({ "force": true })).await;
     assert_has(&forced.irreversible, &["lost: all its data"]);
     assert_eq!(
         (&*forced.overrides[0].invariant, &*forced.overrides[0].type_this),
         ("volume_has_proven_copy", "lose data")
     );
-    assert_eq!(scene.list(VolumesQuery::default()).await[0].state, VolumeState::Deleting);
+    assert_eq!(fixture.list(VolumesQuery::default()).await[0].state, VolumeState::Deleting);
 }
 
 #[tokio::test]
 async fn backups_outlive_their_volume_and_its_environment() {
-    let scene = Scene::start().await;
-    let backup = scene.back_up().await;
-    assert_eq!(scene.act(&format!("{DATA}/delete"), json!({})).await.overrides, []);
-    scene
-        .report(NODE_ONE, scene.data, VolumeReport { sequence: 9, condition: Condition::Deleted, ..ready() })
+    let fixture = VolumeFixture::start().await;
+    let backup = fixture.back_up().await;
+    assert_eq!(fixture.act(&format!("{DATA}/delete"), json!({})).await.overrides, []);
+    fixture
+        .report(
+            NODE_ONE,
+            fixture.data,
+            VolumeReport { sequence: 9, condition: Condition::Deleted, ..ready() },
+        )
         .await;
-    let deleted = scene.act("/v1/orgs/main/apps/shop/envs/prod/delete", json!({})).await;
+    let deleted = fixture.act("/v1/orgs/main/apps/shop/envs/prod/delete", json!({})).await;
     assert_has(&deleted.will, &["the backups of its deleted volumes stay"]);
-    assert_eq!(scene.list(VolumesQuery::default()).await, []);
-    let rows = scene.list(VolumesQuery { deleted: true, ..VolumesQuery::default() }).await;
+    assert_eq!(fixture.list(VolumesQuery::default()).await, []);
+    let rows = fixture.list(VolumesQuery { deleted: true, ..VolumesQuery::default() }).await;
     assert_eq!((rows[0].state, &rows[0].backups), (VolumeState::Deleted, &vec![backup.clone()]));
 
-    scene.world.apply(IMAGE).await;
-    scene.act(&(DATA.replace("data", &scene.data.to_string()) + "/restore"), json!({})).await;
-    assert_eq!(scene.row("data").await.source, Some(backup));
+    fixture.test_server.apply(IMAGE).await;
+    fixture.act(&(DATA.replace("data", &fixture.data.to_string()) + "/restore"), json!({})).await;
+    assert_eq!(fixture.row("data").await.source, Some(backup));
 }
 
 #[tokio::test]
-async fn other_orgs_and_other_nodes_get_nothing_of_a_volume() {
-    let scene = Scene::start().await;
-    let (world, id) = (&scene.world, scene.data);
-    assert_eq!(world.node(NODE_ONE).backup_store(id).await.expect("its own"), None);
-    scene.back_up().await;
-    let store = world.node(NODE_ONE).backup_store(id).await.expect("its own").expect("a store");
+async fn volume_is_isolated_from_other_orgs_and_nodes() {
+    let fixture = VolumeFixture::start().await;
+    let (test_server, id) = (&fixture.test_server, fixture.data);
+    assert_eq!(test_server.node(NODE_ONE).backup_store(id).await.expect("its own"), None);
+    fixture.back_up().await;
+    let store = test_server.node(NODE_ONE).backup_store(id).await.expect("its own").expect("a store");
     assert_eq!((store.url.as_str(), store.password.as_str()), (STORE, "first-password"));
     assert_eq!(
-        world.node(NODE_TWO).backup_store(id).await.expect_err("not its").code(),
+        test_server.node(NODE_TWO).backup_store(id).await.expect_err("not its").code(),
         Some(Code::NotFound)
     );
-    let before = scene.row("data").await;
-    scene.report(NODE_TWO, id, VolumeReport { sequence: 99, condition: Condition::Deleted, ..ready() }).await;
-    scene.lease(NODE_TWO, mib(1), Some(Usage::default())).await;
-    assert_eq!(scene.row("data").await, before);
+    let before = fixture.row("data").await;
+    fixture
+        .report(NODE_TWO, id, VolumeReport { sequence: 99, condition: Condition::Deleted, ..ready() })
+        .await;
+    fixture.lease(NODE_TWO, mib(1), Some(Usage::default())).await;
+    assert_eq!(fixture.row("data").await, before);
 
-    let (foreign, mut theirs) = (world.client(FOREIGN), shop(IMAGE));
+    let (foreign, mut theirs) = (test_server.client(FOREIGN), shop(IMAGE));
     theirs.manifest.routes.clear();
-    foreign.write(routes::APPLY, &[&"other"], world.id(), &theirs).await.expect("applied");
+    foreign.write(routes::APPLY, &[&"other"], test_server.id(), &theirs).await.expect("applied");
     assert_eq!(foreign.rows(routes::VOLUMES, &[&"other"]).await.expect("a list"), []);
     let shown = foreign.read(routes::VOLUME, &[&"other", &"shop", &"prod", &id]).await;
     assert_eq!(shown.expect_err("not theirs").code(), Some(Code::NotFound));
     for act in ["restore", "delete"] {
         let path = format!("/v1/orgs/other/apps/shop/envs/prod/volumes/{id}/{act}");
-        let explained = foreign.explain_act(&path, world.id(), &json!({})).await;
+        let explained = foreign.explain_act(&path, test_server.id(), &json!({})).await;
         assert_eq!(explained.expect_err("not theirs").code(), Some(Code::NotFound));
     }
     assert_eq!(
@@ -538,25 +561,33 @@ async fn other_orgs_and_other_nodes_get_nothing_of_a_volume() {
 }
 
 #[tokio::test]
-async fn a_developer_names_no_path_of_a_host_and_no_endpoint() {
-    let scene = Scene::start().await;
-    let (world, role) = (&scene.world, TokenRole::Developer);
+async fn developer_cannot_set_host_path_or_endpoint() {
+    let fixture = VolumeFixture::start().await;
+    let (test_server, role) = (&fixture.test_server, TokenRole::Developer);
     let request = TokenRequest { name: name("developer"), role, org: None, expires_in: HOUR, scopes: None };
-    let token = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
-    let developer = world.client(&token.result.secret.expect("a secret"));
+    let token =
+        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
+    let developer = test_server.client(&token.result.secret.expect("a secret"));
     let store = BackupStoreRequest { url: Some("/etc".into()), ..BackupStoreRequest::default() };
-    let set = developer.write(routes::BACKUP_STORE_SET, &[&"main"], world.id(), &store).await;
+    let set = developer.write(routes::BACKUP_STORE_SET, &[&"main"], test_server.id(), &store).await;
     assert_eq!(set.expect_err("an operator's").code(), Some(Code::Forbidden));
-    let restore =
-        developer.explain_act(&format!("{DATA}/restore"), world.id(), &json!({ "repository": "/etc" })).await;
+    let restore = developer
+        .explain_act(&format!("{DATA}/restore"), test_server.id(), &json!({ "repository": "/etc" }))
+        .await;
     assert_eq!(restore.expect_err("an operator's").code(), Some(Code::Forbidden));
 }
 
 #[tokio::test]
-async fn the_password_of_a_store_is_generated_once_and_kept_when_credentials_change() {
-    let scene = Scene::start().await;
+async fn store_password_is_generated_once_and_survives_updates() {
+    let fixture = VolumeFixture::start().await;
     let store = async || {
-        scene.world.node(NODE_ONE).backup_store(scene.data).await.expect("its own").expect("a store")
+        fixture
+            .test_server
+            .node(NODE_ONE)
+            .backup_store(fixture.data)
+            .await
+            .expect("its own")
+            .expect("a store")
     };
     for body in [
         json!({}),
@@ -567,23 +598,23 @@ async fn the_password_of_a_store_is_generated_once_and_kept_when_credentials_cha
         json!({ "url": STORE, "credentials": { "AWS_ENDPOINT": "http://s3.test" } }),
     ] {
         assert_eq!(
-            scene.set_store(body.clone()).await.expect_err("refused").code,
+            fixture.set_store(body.clone()).await.expect_err("refused").code,
             Code::InvalidValue,
             "{body}"
         );
     }
-    scene.set_store(json!({ "url": "relative" })).await.expect_err("not absolute");
+    fixture.set_store(json!({ "url": "relative" })).await.expect_err("not absolute");
     let first = json!({
         "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_SESSION_TOKEN": "c", "AWS_REGION": "north",
     });
     let body = json!({ "url": STORE, "credentials": first });
-    let (one, other) = tokio::join!(scene.set_store(body.clone()), scene.set_store(body));
+    let (one, other) = tokio::join!(fixture.set_store(body.clone()), fixture.set_store(body));
     let generated: Vec<String> =
         [one, other].into_iter().filter_map(|it| it.expect("set").result.secret).collect();
     assert_eq!(generated, [store().await.password]);
 
     let second = json!({ "credentials": { "AWS_ACCESS_KEY_ID": "d", "AWS_SECRET_ACCESS_KEY": "e" } });
-    assert_eq!(scene.set_store(second).await.expect("set").result.secret, None);
+    assert_eq!(fixture.set_store(second).await.expect("set").result.secret, None);
     let store = store().await;
     assert_eq!((store.url.as_str(), &store.password), (STORE, &generated[0]));
     assert_eq!(
@@ -593,88 +624,95 @@ async fn the_password_of_a_store_is_generated_once_and_kept_when_credentials_cha
 }
 
 #[tokio::test]
-async fn a_store_opens_after_a_rotation_of_the_master_key() {
-    let scene = Scene::start().await;
-    scene.back_up().await;
-    key_file(scene.keys.path(), &[KEYS[1], KEYS[0]]);
-    scene.world.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
-    let only_new = Keyring::new(Source::File(key_file(scene.keys.path(), &KEYS[1..]))).await;
-    for (env, key) in scene.world.core.state().secrets.keys() {
+async fn store_opens_after_master_key_rotation() {
+    let fixture = VolumeFixture::start().await;
+    fixture.back_up().await;
+    key_file(fixture.keys.path(), &[KEYS[1], KEYS[0]]);
+    fixture.test_server.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
+    let only_new = Keyring::new(Source::File(key_file(fixture.keys.path(), &KEYS[1..]))).await;
+    for (env, key) in fixture.test_server.core.state().secrets.keys() {
         only_new.open(env, key).await.expect("the old key is not needed");
     }
-    let store = scene.world.node(NODE_ONE).backup_store(scene.data).await.expect("it opens");
+    let store = fixture.test_server.node(NODE_ONE).backup_store(fixture.data).await.expect("it opens");
     assert_eq!(store.expect("a store").password, "first-password");
 }
 
 #[tokio::test]
-async fn volumes_that_the_log_does_not_know_are_named_before_an_empty_one_is_made() {
-    let mut scene = Scene::start().await;
-    let seen = async |scene: &Scene, volume: &str| {
-        scene.lease(NODE_ONE, mib(1000), Some(Usage::default())).await;
+async fn unknown_volumes_are_reported_before_creating_empty_one() {
+    let mut fixture = VolumeFixture::start().await;
+    let seen = async |fixture: &VolumeFixture, volume: &str| {
+        fixture.lease(NODE_ONE, mib(1000), Some(Usage::default())).await;
         let volumes = json!([{ "name": volume, "process": "web", "path": "/data", "size": "100Mi" }]);
-        let owner = scene.world.owner();
+        let owner = fixture.test_server.owner();
         let plan = owner.plan(&name("main"), &shop_with(IMAGE, volumes)).await.expect("a plan");
         let nodes = owner.rows(routes::NODES, &[]).await.expect("nodes");
         let texts = nodes.into_iter().filter_map(|node| node.unknown_volumes).chain(plan.warnings);
-        texts.filter(|text| text.contains(&scene.data.to_string())).count()
+        texts.filter(|text| text.contains(&fixture.data.to_string())).count()
     };
-    assert_eq!(seen(&scene, "new").await, 0, "the log knows it");
-    scene.data = VolumeId::from_u128(7);
-    assert_eq!((seen(&scene, "data").await, seen(&scene, "new").await), (1, 2));
+    assert_eq!(seen(&fixture, "new").await, 0, "the log knows it");
+    fixture.data = VolumeId::from_u128(7);
+    assert_eq!((seen(&fixture, "data").await, seen(&fixture, "new").await), (1, 2));
 }
 
 #[tokio::test]
-async fn a_restore_says_which_other_volumes_its_process_waits_for() {
-    let scene = Scene::start().await;
-    scene.back_up().await;
-    scene.create(json!({ "name": "wal", "size": "100Mi", "node": "one" })).await.expect("created");
+async fn restore_lists_other_volumes_blocking_its_process() {
+    let fixture = VolumeFixture::start().await;
+    fixture.back_up().await;
+    fixture.create(json!({ "name": "wal", "size": "100Mi", "node": "one" })).await.expect("created");
     let volume =
         |name| json!({ "name": name, "process": "web", "path": format!("/{name}"), "size": "100Mi" });
-    let (world, both) = (&scene.world, shop_with(IMAGE, json!([volume("data"), volume("wal")])));
-    world.owner().write(routes::APPLY, &[&"main"], world.id(), &both).await.expect("applied");
+    let (test_server, both) =
+        (&fixture.test_server, shop_with(IMAGE, json!([volume("data"), volume("wal")])));
+    test_server.owner().write(routes::APPLY, &[&"main"], test_server.id(), &both).await.expect("applied");
     for (to, text) in
         [("one", "web runs on one"), ("two", "web is then down until these are restored to two")]
     {
-        let explained = scene.explain(&format!("{DATA}/restore"), &json!({ "to": to })).await;
+        let explained = fixture.explain(&format!("{DATA}/restore"), &json!({ "to": to })).await;
         assert_has(&explained.expect("explained").will, &[text]);
     }
 }
 
 #[tokio::test]
-async fn a_store_with_backups_is_replaced_only_by_a_guarded_act_and_its_secrets_are_nowhere() {
-    let scene = Scene::start().await;
-    let world = &scene.world;
-    scene.back_up().await;
+async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
+    let fixture = VolumeFixture::start().await;
+    let test_server = &fixture.test_server;
+    fixture.back_up().await;
     let credentials = json!({ "AWS_ACCESS_KEY_ID": "the-key-id", "AWS_SECRET_ACCESS_KEY": "the-secret-key" });
     let same =
         json!({ "url": format!("{STORE}/"), "password": "first-password", "credentials": credentials });
-    let mut seen = vec![json!(scene.set_store(same).await.expect("nothing becomes unreadable"))];
+    let mut seen = vec![json!(fixture.set_store(same).await.expect("nothing becomes unreadable"))];
     for body in [
         json!({ "password": "second-password" }),
         json!({ "url": "/mnt/backups" }),
         json!({ "credentials": { "AWS_ENDPOINT": "https://s3.test" } }),
     ] {
-        let refused = scene.set_store(body).await.expect_err("backups depend on it");
+        let refused = fixture.set_store(body).await.expect_err("backups depend on it");
         assert_eq!(refused.hint.as_deref(), Some("holdfast volumes store set --replace"));
         seen.push(json!(refused));
     }
     let change = json!({ "store": { "password": "second-password", "credentials": credentials } });
-    let explained = scene.act("/v1/orgs/main/backup-store/replace", change).await;
+    let explained = fixture.act("/v1/orgs/main/backup-store/replace", change).await;
     assert_has(&explained.irreversible, &["open only with the old password"]);
     assert_eq!(explained.overrides[0].invariant, "backups_stay_readable");
-    let store = world.node(NODE_ONE).backup_store(scene.data).await.expect("its own").expect("a store");
+    let store =
+        test_server.node(NODE_ONE).backup_store(fixture.data).await.expect("its own").expect("a store");
     assert_eq!(store.password, "second-password");
 
-    let shown = world.client(VIEWER).read(routes::BACKUP_STORE, &[&"main"]).await.expect("a store");
+    let shown = test_server.client(VIEWER).read(routes::BACKUP_STORE, &[&"main"]).await.expect("a store");
     assert_eq!((shown.url.as_str(), shown.backups), (STORE, 1));
-    let events =
-        world.owner().read_with(routes::EVENTS, &[], &EventsQuery::default()).await.expect("events").events;
+    let events = test_server
+        .owner()
+        .read_with(routes::EVENTS, &[], &EventsQuery::default())
+        .await
+        .expect("events")
+        .events;
     let set = events.iter().rfind(|event| event.kind == "volume.store_set").expect("an event");
     assert_eq!(set.data["store_set"]["sealed"], "[sealed]");
     // The confirmation is in the journal before its act runs, with the request.
-    let audit = world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
+    let audit =
+        test_server.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
     assert!(json!(audit).to_string().contains("\"password\":\"[redacted]\""), "{audit:?}");
-    let log = world.core.events(EventId::ZERO, 1000).expect("the log");
+    let log = test_server.core.events(EventId::ZERO, 1000).expect("the log");
     let stored: Vec<u8> = log.iter().flat_map(holdfast_domain::codec::encode).collect();
     let all = json!([seen, explained, shown, events, audit, String::from_utf8_lossy(&stored)]).to_string();
     for secret in ["first-password", "second-password", "the-key-id", "the-secret-key"] {
@@ -683,11 +721,11 @@ async fn a_store_with_backups_is_replaced_only_by_a_guarded_act_and_its_secrets_
 }
 
 #[tokio::test]
-async fn the_hash_of_a_request_does_not_confirm_a_guess_of_a_store_s_secrets() {
-    let scene = Scene::start().await;
-    scene.set_store(json!({ "url": STORE })).await.expect("set");
+async fn request_hash_does_not_leak_store_secrets() {
+    let fixture = VolumeFixture::start().await;
+    fixture.set_store(json!({ "url": STORE })).await.expect("set");
     let hash = || {
-        let log = scene.world.core.events(EventId::ZERO, 1000).expect("the log");
+        let log = fixture.test_server.core.events(EventId::ZERO, 1000).expect("the log");
         let hashes = log.into_iter().filter_map(|envelope| match envelope.event {
             Event::RequestDecided { body, .. } => Some(body),
             _ => None,
@@ -697,9 +735,9 @@ async fn the_hash_of_a_request_does_not_confirm_a_guess_of_a_store_s_secrets() {
     let mut hashes = Vec::new();
     for text in ["one", "other"] {
         let store = json!({ "password": text, "credentials": { "AWS_ACCESS_KEY_ID": text, "AWS_SECRET_ACCESS_KEY": text } });
-        scene.set_store(store.clone()).await.expect("set");
+        fixture.set_store(store.clone()).await.expect("set");
         let of_set = hash();
-        scene.act("/v1/orgs/main/backup-store/replace", json!({ "store": store })).await;
+        fixture.act("/v1/orgs/main/backup-store/replace", json!({ "store": store })).await;
         hashes.push((of_set, hash()));
     }
     assert_eq!(hashes[0], hashes[1]);

@@ -1,9 +1,9 @@
 //! Webhooks with real receivers: what arrives, in which order, signed by whom, and what does not.
 
 use crate::http_api::{
+    config_rollouts::{edit, namespace, path},
     server::{id, unlocked},
-    staged::{edit, namespace, path},
-    world::name,
+    test_server::name,
 };
 use axum::{
     Router, body::Bytes, extract::State, http::HeaderMap, http::StatusCode, response::Redirect, routing::post,
@@ -192,7 +192,7 @@ fn delivered(count: u64) -> impl Fn(&WebhookRow) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_happens_arrives_in_order_signed_and_without_a_value() {
+async fn events_are_delivered_in_order_signed_without_values() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     let key = sender.create("chat", &receiver.url(), &["config"]).await.expect("made");
@@ -224,7 +224,7 @@ async fn what_happens_arrives_in_order_signed_and_without_a_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_makes_a_namespace_or_tries_a_webhook_is_named() {
+async fn namespace_create_and_webhook_test_name_the_actor() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     sender.create("chat", &receiver.url(), &[]).await.expect("made");
@@ -243,7 +243,7 @@ async fn whoever_makes_a_namespace_or_tries_a_webhook_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_taken_is_sent_again_given_up_and_sent_again_when_somebody_says_so() {
+async fn failed_delivery_is_retried_abandoned_and_redelivered() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
     sender.create("chat", &receiver.url(), &["config"]).await.expect("made");
@@ -259,7 +259,7 @@ async fn what_is_not_taken_is_sent_again_given_up_and_sent_again_when_somebody_s
     let count = |state| rows.iter().filter(|row| row.state == state).count();
     assert_eq!((count(DeliveryState::GivenUp), count(DeliveryState::Waiting)), (3, 1));
     let mut given_up = rows.iter().filter(|row| row.state == DeliveryState::GivenUp);
-    assert!(given_up.all(|row| row.tries == holdfast_server::WEBHOOK_TRIES), "{rows:?}");
+    assert!(given_up.all(|row| row.tries == holdfast_server::WEBHOOK_ATTEMPTS_MAX), "{rows:?}");
     receiver.is_back();
     sender.client.order(routes::WEBHOOK_RETRY, &[&sender.org, &chat], id()).await.expect("retried");
     sender.until("chat", delivered(4)).await;
@@ -267,7 +267,7 @@ async fn what_is_not_taken_is_sent_again_given_up_and_sent_again_when_somebody_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_suspended_webhook_goes_on_by_itself_when_its_receiver_is_back() {
+async fn suspended_webhook_resumes_when_receiver_recovers() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
     sender.create("chat", &receiver.url(), &["config"]).await.expect("made");
@@ -283,7 +283,7 @@ async fn a_suspended_webhook_goes_on_by_itself_when_its_receiver_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_cannot_sign_gives_nothing_up_and_sends_it_when_its_key_is_back() {
+async fn deliveries_wait_for_signing_key_and_are_not_dropped() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     sender.create("chat", &receiver.url(), &["config"]).await.expect("made");
@@ -300,7 +300,7 @@ async fn a_server_that_cannot_sign_gives_nothing_up_and_sends_it_when_its_key_is
             .await
             .expect("rows");
         failed = rows.into_iter().filter(|row| row.state == DeliveryState::Failed).collect();
-        if failed.len() > holdfast_server::WEBHOOK_TRIES as usize {
+        if failed.len() > holdfast_server::WEBHOOK_ATTEMPTS_MAX as usize {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -315,7 +315,7 @@ async fn a_server_that_cannot_sign_gives_nothing_up_and_sends_it_when_its_key_is
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_never_answers_holds_nobody_up_and_nobody_is_sent_elsewhere() {
+async fn hung_receiver_blocks_no_others_and_redirects_are_ignored() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     for (called, path) in [("silent", "silent"), ("moved", "moved"), ("chat", "hook")] {
@@ -333,7 +333,7 @@ async fn one_that_never_answers_holds_nobody_up_and_nobody_is_sent_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_webhook_below_a_namespace_that_is_not_there_is_refused() {
+async fn rejects_webhook_for_missing_namespace() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
     let below = |at: &str| {
@@ -351,7 +351,7 @@ async fn a_webhook_below_a_namespace_that_is_not_there_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_webhook_inside_of_a_network_is_refused_when_it_is_made_and_when_it_is_sent_to() {
+async fn rejects_private_webhook_address_on_create_and_send() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &[]).await;
     for url in [receiver.url(), "http://169.254.169.254/latest".into(), "http://localhost:1/".into()] {
@@ -377,7 +377,7 @@ async fn a_webhook_inside_of_a_network_is_refused_when_it_is_made_and_when_it_is
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn channels_are_sent_alerts_and_their_url_is_in_no_answer_and_no_log() {
+async fn channels_receive_alerts_and_their_url_is_not_leaked() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
     let (client, org, alert) = (&sender.client, &sender.org, "backup.failed".to_owned());
@@ -419,9 +419,9 @@ async fn channels_are_sent_alerts_and_their_url_is_in_no_answer_and_no_log() {
 
     let path = routes::CHANNEL_DELETE.filled(&[org, &name("ops")]);
     let (request, nothing) = (id(), serde_json::json!({}));
-    let told = client.explain_act(&path, request, &nothing).await.expect("explained");
-    assert_eq!(told.will, ["ops: no more notifications about backup.failed"]);
-    let confirmed = Some((told.token.as_str(), holdfast_api::ConfirmedBy::Script));
+    let explanation = client.explain_act(&path, request, &nothing).await.expect("explained");
+    assert_eq!(explanation.will, ["ops: no more notifications about backup.failed"]);
+    let confirmed = Some((explanation.token.as_str(), holdfast_api::ConfirmedBy::Script));
     client.run_act::<holdfast_api::ActDone>(&path, request, confirmed, &nothing).await.expect("deleted");
     assert_eq!(client.rows(routes::CHANNELS, &[org]).await.expect("rows").len(), 1);
 }

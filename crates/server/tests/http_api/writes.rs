@@ -1,6 +1,6 @@
 //! Writes: one verdict for one request, whatever is sent again, lost or refused.
 
-use crate::http_api::world::*;
+use crate::http_api::test_server::*;
 use holdfast_api::{
     Client, ClientError, Code, DeployRequest, Outcome, Problem, RequestVerdict, RestartRequest,
     RollbackRequest, ScaleRequest, TokenRequest, TokenRole, operation::PathParams, routes,
@@ -26,30 +26,36 @@ async fn scale(client: &Client, id: RequestId, replicas: u32) -> Result<holdfast
 }
 
 #[tokio::test]
-async fn a_request_sent_again_gets_its_receipt_even_when_the_registry_is_gone() {
-    let world = World::start().await;
-    let (id, request) = (world.id(), shop("registry.test/shop:1"));
-    let first = world.owner().write(routes::APPLY, &[&name("main")], id, &request).await.expect("applied");
+async fn retry_returns_receipt_when_registry_is_down() {
+    let test_server = TestServer::start().await;
+    let (id, request) = (test_server.id(), shop("registry.test/shop:1"));
+    let first =
+        test_server.owner().write(routes::APPLY, &[&name("main")], id, &request).await.expect("applied");
     assert_eq!(first.outcome, Outcome::Executed);
     assert_eq!(first.result.release_number, Some(1));
     assert!(first.events.iter().any(|event| event.kind == "deploy.started"), "{first:?}");
     assert_eq!(first.events.last().map(|event| event.id), Some(first.event));
-    let head = world.core.head().event;
-    world.registry.off.store(true, Ordering::SeqCst);
-    let again =
-        world.owner().write(routes::APPLY, &[&name("main")], id, &request).await.expect("the same receipt");
+    let head = test_server.core.head().event;
+    test_server.registry.off.store(true, Ordering::SeqCst);
+    let again = test_server
+        .owner()
+        .write(routes::APPLY, &[&name("main")], id, &request)
+        .await
+        .expect("the same receipt");
     assert_eq!(again, first);
-    assert_eq!(world.core.head().event, head, "nothing was written for the copy");
-    assert_eq!(world.registry.asked.load(Ordering::SeqCst), 1);
-    let fresh =
-        world.owner().write(routes::APPLY, &[&name("main")], world.id(), &shop("registry.test/shop:2")).await;
+    assert_eq!(test_server.core.head().event, head, "nothing was written for the copy");
+    assert_eq!(test_server.registry.asked.load(Ordering::SeqCst), 1);
+    let fresh = test_server
+        .owner()
+        .write(routes::APPLY, &[&name("main")], test_server.id(), &shop("registry.test/shop:2"))
+        .await;
     let fresh = refusal(fresh.expect_err("no registry"));
     assert_eq!((fresh.code, fresh.outcome), (Code::ImageUnavailable, Outcome::NotExecuted));
 }
 
 #[tokio::test]
-async fn a_developer_names_no_registry_inside_and_uses_those_that_an_operator_deployed_from() {
-    let world = World::start().await;
+async fn developer_uses_only_operator_deployed_internal_registries() {
+    let test_server = TestServer::start().await;
     let request = TokenRequest {
         name: name("ci"),
         role: TokenRole::Developer,
@@ -57,46 +63,47 @@ async fn a_developer_names_no_registry_inside_and_uses_those_that_an_operator_de
         expires_in: DurationMs::from_secs(3600),
         scopes: None,
     };
-    let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
-    let developer = world.client(&made.result.secret.expect("a secret"));
+    let made =
+        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
+    let developer = test_server.client(&made.result.secret.expect("a secret"));
     let (org, app, env) = place();
     let apply = async |client: &Client, image: &str| {
-        client.write(routes::APPLY, &[&org], world.id(), &shop(image)).await
+        client.write(routes::APPLY, &[&org], test_server.id(), &shop(image)).await
     };
     let refused = refusal(apply(&developer, "10.0.0.1:5000/shop:1").await.expect_err("inside"));
     assert_eq!((refused.code, refused.outcome), (Code::Forbidden, Outcome::NotExecuted));
     let planned = developer.plan(&org, &shop("10.0.0.1:5000/shop:1")).await;
     assert_eq!(refusal(planned.expect_err("inside")).code, Code::Forbidden, "nor is it asked for a plan");
-    apply(&world.owner(), "10.0.0.1:5000/shop:1").await.expect("an owner may");
+    apply(&test_server.owner(), "10.0.0.1:5000/shop:1").await.expect("an owner may");
     apply(&developer, "10.0.0.1:5000/shop:2").await.expect("named");
     let other = DeployRequest { image: "10.0.0.1:5001/shop:2".into() };
     let refused = developer
-        .write(routes::DEPLOY, &[&org, &app, &env], world.id(), &other)
+        .write(routes::DEPLOY, &[&org, &app, &env], test_server.id(), &other)
         .await
         .expect_err("another port");
     assert_eq!(refusal(refused).code, Code::Forbidden);
 }
 
 #[tokio::test]
-async fn copies_of_a_request_that_run_into_each_other_run_once() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let (id, head) = (world.id(), world.core.head().event);
-    let client = world.owner();
+async fn concurrent_duplicate_requests_execute_once() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let (id, head) = (test_server.id(), test_server.core.head().event);
+    let client = test_server.owner();
     let copies = futures_util::future::join_all((0..20).map(|_| scale(&client, id, 5))).await;
     let receipts: Vec<_> = copies.into_iter().map(|copy| copy.expect("executed")).collect();
     assert!(receipts.iter().all(|receipt| *receipt == receipts[0]), "{receipts:?}");
-    assert_eq!(world.core.head().event.get(), head.get() + 2, "one scale.set and one verdict");
+    assert_eq!(test_server.core.head().event.get(), head.get() + 2, "one scale.set and one verdict");
 }
 
 #[tokio::test]
-async fn the_same_body_in_another_spelling_is_the_same_request_and_another_body_is_not() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let id = world.id().to_string();
+async fn request_identity_ignores_body_formatting_not_content() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let id = test_server.id().to_string();
     let path = "/v1/orgs/main/apps/shop/envs/prod/scale";
     let send = |body: &'static str| {
-        world.bare("POST", path).bearer_auth(OWNER).header(routes::IDEMPOTENCY_KEY, &id).body(body)
+        test_server.bare("POST", path).bearer_auth(OWNER).header(routes::IDEMPOTENCY_KEY, &id).body(body)
     };
     let first = send(r#"{"process":"web","replicas":4}"#).send().await.expect("an answer");
     assert_eq!(first.status(), 200);
@@ -106,26 +113,26 @@ async fn the_same_body_in_another_spelling_is_the_same_request_and_another_body_
     let (status, reused) = problem(send(r#"{"process":"web","replicas":9}"#)).await;
     assert_eq!((status, reused.code), (422, Code::RequestIdReused));
     assert_eq!(reused.request_id.map(|id| id.to_string()), Some(id.clone()));
-    let other_path = world.bare("POST", "/v1/orgs/main/apps/shop/envs/prod/restart").bearer_auth(OWNER);
+    let other_path = test_server.bare("POST", "/v1/orgs/main/apps/shop/envs/prod/restart").bearer_auth(OWNER);
     let (_, reused) = problem(other_path.header(routes::IDEMPOTENCY_KEY, &id)).await;
     assert_eq!(reused.code, Code::RequestIdReused);
-    let env = world.env();
-    assert_eq!(world.core.state().envs[&env].scale[&name("web")], 4);
+    let env = test_server.env();
+    assert_eq!(test_server.core.state().envs[&env].scale[&name("web")], 4);
 }
 
 #[tokio::test]
-async fn a_write_names_its_request_properly_or_is_not_executed() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let head = world.core.head().event;
+async fn write_requires_valid_request_id() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let head = test_server.core.head().event;
     let path = "/v1/orgs/main/apps/shop/envs/prod/scale";
     let body = r#"{"process":"web","replicas":4}"#;
-    let (_, none) = problem(world.bare("POST", path).bearer_auth(OWNER).body(body)).await;
+    let (_, none) = problem(test_server.bare("POST", path).bearer_auth(OWNER).body(body)).await;
     assert_eq!(none.code, Code::InvalidRequest);
     assert!(none.hint.is_some());
     let send = |id: &str| {
         problem(
-            world
+            test_server
                 .bare("POST", path)
                 .bearer_auth(OWNER)
                 .header(routes::IDEMPOTENCY_KEY, id.to_owned())
@@ -135,58 +142,65 @@ async fn a_write_names_its_request_properly_or_is_not_executed() {
     assert_eq!(send("123").await.1.code, Code::InvalidRequestId);
     let old = RequestId::from_parts(holdfast_types::Timestamp::from_ms(5), 1);
     assert_eq!(send(&old.to_string()).await.1.code, Code::RequestExpired);
-    let ahead =
-        RequestId::from_parts(holdfast_rt::Clock::now(&*world.clock).plus(DurationMs::from_secs(3600)), 1);
+    let ahead = RequestId::from_parts(
+        holdfast_rt::Clock::now(&*test_server.clock).plus(DurationMs::from_secs(3600)),
+        1,
+    );
     assert_eq!(send(&ahead.to_string()).await.1.code, Code::RequestAhead);
-    assert_eq!(world.core.head().event, head);
-    let seen = world.owner().read(routes::REQUEST, &[&old]).await.expect("an answer");
+    assert_eq!(test_server.core.head().event, head);
+    let seen = test_server.owner().read(routes::REQUEST, &[&old]).await.expect("an answer");
     assert_eq!((seen.state, seen.is_final), (RequestVerdict::Expired, true));
 }
 
 #[tokio::test]
-async fn of_a_request_that_was_forgotten_nobody_says_that_it_was_not_executed() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let id = world.id();
-    scale(&world.owner(), id, 5).await.expect("executed");
-    scale(&world.owner(), world.id(), 3).await.expect("executed");
+async fn expired_request_reports_unknown_outcome() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let id = test_server.id();
+    scale(&test_server.owner(), id, 5).await.expect("executed");
+    scale(&test_server.owner(), test_server.id(), 3).await.expect("executed");
     // As when the memory of outcomes is full.
-    world.clock.advance(DurationMs::from_secs(60));
-    let forget = Command::Request(RequestCommand::MoveHorizon { to: holdfast_rt::Clock::now(&*world.clock) });
-    let forgotten = world.core.submit(forget, Actor::System, None).await;
+    test_server.clock.advance(DurationMs::from_secs(60));
+    let forget =
+        Command::Request(RequestCommand::MoveHorizon { to: holdfast_rt::Clock::now(&*test_server.clock) });
+    let forgotten = test_server.core.submit(forget, Actor::System, None).await;
     assert!(matches!(forgotten, Answer::Executed { .. }), "{forgotten:?}");
-    let head = world.core.head().event;
-    let late = refusal(scale(&world.owner(), id, 5).await.expect_err("forgotten"));
+    let head = test_server.core.head().event;
+    let late = refusal(scale(&test_server.owner(), id, 5).await.expect_err("forgotten"));
     assert_eq!((late.code, late.outcome), (Code::RequestExpired, Outcome::Unknown));
     assert!(
         late.detail.contains("was made at") && late.hint.is_some_and(|hint| hint.contains("new request id"))
     );
-    let void = refusal(world.owner().start(routes::REQUEST_VOID, &[&id]).await.expect_err("forgotten"));
+    let void = refusal(test_server.owner().start(routes::REQUEST_VOID, &[&id]).await.expect_err("forgotten"));
     assert_eq!((void.code, void.outcome), (Code::RequestExpired, Outcome::Unknown));
-    let seen = world.owner().read(routes::REQUEST, &[&id]).await.expect("an answer");
+    let seen = test_server.owner().read(routes::REQUEST, &[&id]).await.expect("an answer");
     assert_eq!((seen.state, seen.outcome, seen.is_final), (RequestVerdict::Expired, Outcome::Unknown, true));
     // A copy that meets another problem first says no more than that.
     let path = "/v1/orgs/main/apps/shop/envs/prod/scale";
-    let request = world.bare("POST", path).bearer_auth(OWNER).header(routes::IDEMPOTENCY_KEY, id.to_string());
+    let request =
+        test_server.bare("POST", path).bearer_auth(OWNER).header(routes::IDEMPOTENCY_KEY, id.to_string());
     let request = request.header("if-match", "\"1\"").body(r#"{"process":"web","replicas":5}"#);
     let (_, moved) = problem(request).await;
     assert_eq!((moved.code, moved.outcome), (Code::PreconditionFailed, Outcome::Unknown));
     assert_eq!(
-        (world.core.head().event, world.core.state().envs[&world.env()].scale[&name("web")]),
+        (
+            test_server.core.head().event,
+            test_server.core.state().envs[&test_server.env()].scale[&name("web")]
+        ),
         (head, 3)
     );
-    scale(&world.owner(), world.id(), 5).await.expect("a new one is taken");
+    scale(&test_server.owner(), test_server.id(), 5).await.expect("a new one is taken");
 }
 
 #[tokio::test]
-async fn a_refusal_stands_in_the_log_and_is_given_again() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
+async fn rejection_is_logged_and_replayed() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
     let (org, app, env) = place();
     let request = ScaleRequest { process: name("worker"), replicas: 1 };
-    let id = world.id();
+    let id = test_server.id();
     let first = refusal(
-        world
+        test_server
             .owner()
             .write(routes::SCALE, &[&org, &app, &env], id, &request)
             .await
@@ -194,10 +208,14 @@ async fn a_refusal_stands_in_the_log_and_is_given_again() {
     );
     assert_eq!((first.code, first.outcome), (Code::NoSuchProcess, Outcome::NotExecuted));
     let again = refusal(
-        world.owner().write(routes::SCALE, &[&org, &app, &env], id, &request).await.expect_err("the same"),
+        test_server
+            .owner()
+            .write(routes::SCALE, &[&org, &app, &env], id, &request)
+            .await
+            .expect_err("the same"),
     );
     assert_eq!(again, first);
-    let seen = world.owner().read(routes::REQUEST, &[&id]).await.expect("known");
+    let seen = test_server.owner().read(routes::REQUEST, &[&id]).await.expect("known");
     assert_eq!(
         (seen.state, seen.code, seen.is_final),
         (RequestVerdict::Refused, Some(Code::NoSuchProcess), true)
@@ -205,43 +223,44 @@ async fn a_refusal_stands_in_the_log_and_is_given_again() {
 }
 
 #[tokio::test]
-async fn a_voided_request_never_runs_and_an_executed_one_is_not_voided() {
-    let world = World::start().await;
-    let receipt = world.apply("registry.test/shop:1").await;
-    let id = world.id();
+async fn voided_request_never_runs_and_executed_cannot_be_voided() {
+    let test_server = TestServer::start().await;
+    let receipt = test_server.apply("registry.test/shop:1").await;
+    let id = test_server.id();
     assert_eq!(
-        world.owner().read(routes::REQUEST, &[&id]).await.expect("known").state,
+        test_server.owner().read(routes::REQUEST, &[&id]).await.expect("known").state,
         RequestVerdict::NotSeen
     );
-    let voided = world.owner().start(routes::REQUEST_VOID, &[&id]).await.expect("voided");
+    let voided = test_server.owner().start(routes::REQUEST_VOID, &[&id]).await.expect("voided");
     assert_eq!((voided.state, voided.is_final), (RequestVerdict::Voided, true));
-    let late = refusal(scale(&world.owner(), id, 7).await.expect_err("voided"));
+    let late = refusal(scale(&test_server.owner(), id, 7).await.expect_err("voided"));
     assert_eq!((late.code, late.outcome), (Code::RequestVoided, Outcome::NotExecuted));
-    let done =
-        refusal(world.owner().start(routes::REQUEST_VOID, &[&receipt.request_id]).await.expect_err("done"));
+    let done = refusal(
+        test_server.owner().start(routes::REQUEST_VOID, &[&receipt.request_id]).await.expect_err("done"),
+    );
     assert_eq!((done.code, done.outcome), (Code::Conflict, Outcome::Executed));
 }
 
 #[tokio::test]
-async fn what_the_log_does_not_know_is_not_guessed() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    world.log.hold();
-    let client = world.owner();
+async fn append_errors_map_to_not_executed_or_unknown() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    test_server.log.hold();
+    let client = test_server.owner();
     let sent = tokio::spawn({
-        let (client, id) = (client.clone(), world.id());
+        let (client, id) = (client.clone(), test_server.id());
         async move { scale(&client, id, 9).await }
     });
-    world.until_held().await;
-    world.log.fail_held(AppendError::NoSpace);
+    test_server.until_held().await;
+    test_server.log.fail_held(AppendError::NoSpace);
     let full = refusal(soon("an answer", sent).await.expect("no panic").expect_err("no space"));
     assert_eq!((full.code, full.outcome), (Code::StorageFull, Outcome::NotExecuted));
-    assert!(scale(&client, world.id(), 3).await.is_ok(), "writes go on when there is space");
-    world.log.hold();
-    let id = world.id();
+    assert!(scale(&client, test_server.id(), 3).await.is_ok(), "writes go on when there is space");
+    test_server.log.hold();
+    let id = test_server.id();
     let sent = tokio::spawn(async move { scale(&client, id, 9).await });
-    world.until_held().await;
-    world.log.fail_held(AppendError::Unknown);
+    test_server.until_held().await;
+    test_server.log.fail_held(AppendError::Unknown);
     let unknown = refusal(soon("an answer", sent).await.expect("no panic").expect_err("unknown"));
     assert_eq!((unknown.code, unknown.outcome), (Code::UnknownOutcome, Outcome::Unknown));
     assert!(unknown.hint.expect("a way on").contains(&id.to_string()));
@@ -249,15 +268,15 @@ async fn what_the_log_does_not_know_is_not_guessed() {
 }
 
 /// Sends a write of its own kind and gives its answer as a problem.
-async fn refused(world: &World, secret: &str, path: &str, id: RequestId, body: String) -> Problem {
-    let request = world.bare("POST", path).bearer_auth(secret);
+async fn refused(test_server: &TestServer, secret: &str, path: &str, id: RequestId, body: String) -> Problem {
+    let request = test_server.bare("POST", path).bearer_auth(secret);
     problem(request.header(routes::IDEMPOTENCY_KEY, id.to_string()).body(body)).await.1
 }
 
 #[tokio::test]
-async fn a_token_that_died_is_told_nothing_about_its_request_and_nothing_false() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
+async fn revoked_token_retry_gets_no_receipt_or_false_outcome() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
     let request = TokenRequest {
         name: name("ci"),
         role: TokenRole::Owner,
@@ -265,77 +284,80 @@ async fn a_token_that_died_is_told_nothing_about_its_request_and_nothing_false()
         expires_in: DurationMs::from_secs(60),
         scopes: None,
     };
-    let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
+    let made =
+        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
     let secret = made.result.secret.clone().expect("a secret");
-    let id = world.id();
-    scale(&world.client(&secret), id, 5).await.expect("executed");
-    world
+    let id = test_server.id();
+    scale(&test_server.client(&secret), id, 5).await.expect("executed");
+    test_server
         .owner()
-        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], world.id())
+        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], test_server.id())
         .await
         .expect("revoked");
-    let late = refusal(scale(&world.client(&secret), id, 5).await.expect_err("revoked"));
+    let late = refusal(scale(&test_server.client(&secret), id, 5).await.expect_err("revoked"));
     assert_eq!((late.code, late.request_id), (Code::Unauthenticated, None));
     assert_ne!(late.outcome, Outcome::NotExecuted, "it was executed: {late:?}");
-    let fresh = refusal(scale(&world.client(&secret), world.id(), 5).await.expect_err("revoked"));
+    let fresh = refusal(scale(&test_server.client(&secret), test_server.id(), 5).await.expect_err("revoked"));
     assert_eq!((fresh.request_id, fresh.outcome), (None, Outcome::NotExecuted));
 }
 
 #[tokio::test]
-async fn a_copy_that_meets_a_silent_registry_says_nothing_of_the_copy_that_waits_for_it() {
-    let world = World::start().await;
-    let silent = world.registry.silent.clone().lock_owned().await;
-    let (id, client) = (world.id(), world.owner());
+async fn registry_error_on_inflight_duplicate_reports_unknown() {
+    let test_server = TestServer::start().await;
+    let silent = test_server.registry.silent.clone().lock_owned().await;
+    let (id, client) = (test_server.id(), test_server.owner());
     let first = tokio::spawn(async move {
         client.write(routes::APPLY, &[&name("main")], id, &shop("registry.test/shop:1")).await
     });
-    while world.registry.asked.load(Ordering::SeqCst) == 0 {
+    while test_server.registry.asked.load(Ordering::SeqCst) == 0 {
         tokio::task::yield_now().await;
     }
-    world.registry.off.store(true, Ordering::SeqCst);
+    test_server.registry.off.store(true, Ordering::SeqCst);
     let second =
-        world.owner().write(routes::APPLY, &[&name("main")], id, &shop("registry.test/shop:1")).await;
+        test_server.owner().write(routes::APPLY, &[&name("main")], id, &shop("registry.test/shop:1")).await;
     let second = refusal(second.expect_err("no registry"));
     assert_eq!((second.code, second.outcome), (Code::ImageUnavailable, Outcome::Unknown));
     assert_eq!(second.request_id, Some(id));
     assert!(second.hint.expect("a way on").contains(&id.to_string()));
     drop(silent);
     soon("the first copy", first).await.expect("no panic").expect("executed after all");
-    world.registry.off.store(true, Ordering::SeqCst);
-    let other =
-        world.owner().write(routes::APPLY, &[&name("main")], world.id(), &shop("registry.test/shop:2")).await;
+    test_server.registry.off.store(true, Ordering::SeqCst);
+    let other = test_server
+        .owner()
+        .write(routes::APPLY, &[&name("main")], test_server.id(), &shop("registry.test/shop:2"))
+        .await;
     assert_eq!(refusal(other.expect_err("no registry")).outcome, Outcome::NotExecuted);
 }
 
 #[tokio::test]
-async fn what_is_refused_on_the_way_to_an_executed_request_says_that_it_is_executed() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    let id = world.id();
-    scale(&world.owner(), id, 5).await.expect("executed");
+async fn rejected_retry_of_executed_request_reports_executed() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let id = test_server.id();
+    scale(&test_server.owner(), id, 5).await.expect("executed");
     let path = "/v1/orgs/main/apps/shop/envs/prod/scale";
-    let cut = refused(&world, OWNER, path, id, r#"{"process":"web","#.into()).await;
+    let cut = refused(&test_server, OWNER, path, id, r#"{"process":"web","#.into()).await;
     assert_eq!((cut.code, cut.outcome), (Code::InvalidRequest, Outcome::Executed));
     assert_eq!(cut.request_id, Some(id));
     // Who may not see the request learns nothing of it.
-    let foreign = refused(&world, FOREIGN, path, id, String::new()).await;
+    let foreign = refused(&test_server, FOREIGN, path, id, String::new()).await;
     assert_eq!((foreign.code, foreign.outcome), (Code::NotFound, Outcome::NotExecuted));
 }
 
 #[tokio::test]
-async fn a_copy_for_which_the_queue_is_full_says_nothing_of_the_copy_that_is_queued() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    world.log.hold();
-    let (id, client) = (world.id(), world.owner());
+async fn full_queue_on_queued_duplicate_reports_unknown() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    test_server.log.hold();
+    let (id, client) = (test_server.id(), test_server.owner());
     let first = tokio::spawn(async move { scale(&client, id, 9).await });
-    world.until_held().await;
+    test_server.until_held().await;
     // The client of the first copy hangs up; what is queued runs all the same.
     first.abort();
-    let (voided, env) = (world.id(), world.env());
+    let (voided, env) = (test_server.id(), test_server.env());
     let mut crowd = Vec::new();
-    while world.core.queued() < holdfast_server::COMMAND_QUEUE {
-        let core = world.core.clone();
+    while test_server.core.queued() < holdfast_server::COMMAND_QUEUE {
+        let core = test_server.core.clone();
         let command = holdfast_domain::Command::Deploy(holdfast_domain::DeployCommand::Restart {
             env,
             ports: Default::default(),
@@ -345,36 +367,36 @@ async fn a_copy_for_which_the_queue_is_full_says_nothing_of_the_copy_that_is_que
         ));
         tokio::task::yield_now().await;
     }
-    let copy = refusal(scale(&world.owner(), id, 9).await.expect_err("full"));
+    let copy = refusal(scale(&test_server.owner(), id, 9).await.expect_err("full"));
     assert_eq!((copy.code, copy.outcome, copy.request_id), (Code::Unavailable, Outcome::Unknown, Some(id)));
-    let other = refusal(scale(&world.owner(), world.id(), 9).await.expect_err("full"));
+    let other = refusal(scale(&test_server.owner(), test_server.id(), 9).await.expect_err("full"));
     assert_eq!((other.code, other.outcome), (Code::Unavailable, Outcome::NotExecuted));
-    let void = refusal(world.owner().start(routes::REQUEST_VOID, &[&voided]).await.expect_err("full"));
+    let void = refusal(test_server.owner().start(routes::REQUEST_VOID, &[&voided]).await.expect_err("full"));
     assert_eq!((void.code, void.outcome), (Code::Unavailable, Outcome::Unknown), "it may still arrive");
     assert_eq!(void.request_id, Some(voided));
-    world.log.release();
-    for asked in crowd {
-        soon("an answer", asked).await.expect("no panic");
+    test_server.log.release();
+    for task in crowd {
+        soon("an answer", task).await.expect("no panic");
     }
-    let seen = world.owner().read(routes::REQUEST, &[&id]).await.expect("known");
+    let seen = test_server.owner().read(routes::REQUEST, &[&id]).await.expect("known");
     assert_eq!(seen.state, RequestVerdict::Executed);
 }
 
 #[tokio::test]
-async fn a_query_is_part_of_what_was_asked() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
+async fn query_string_is_part_of_request_identity() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
     let path = "/v1/orgs/main/apps/shop/envs/prod/scale";
-    let (id, body) = (world.id(), r#"{"process":"web","replicas":4}"#.to_owned());
-    scale(&world.owner(), id, 4).await.expect("executed");
-    let other = refused(&world, OWNER, &format!("{path}?dry=true"), id, body).await;
+    let (id, body) = (test_server.id(), r#"{"process":"web","replicas":4}"#.to_owned());
+    scale(&test_server.owner(), id, 4).await.expect("executed");
+    let other = refused(&test_server, OWNER, &format!("{path}?dry=true"), id, body).await;
     assert_eq!(other.code, Code::RequestIdReused);
 }
 
 #[tokio::test]
-async fn a_write_whose_token_dies_before_it_is_decided_is_not_let_in() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
+async fn rejects_write_if_token_dies_before_decision() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
     let request = TokenRequest {
         name: name("ci"),
         role: TokenRole::Owner,
@@ -382,33 +404,37 @@ async fn a_write_whose_token_dies_before_it_is_decided_is_not_let_in() {
         expires_in: DurationMs::from_secs(60),
         scopes: None,
     };
-    let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
+    let made =
+        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
     let (client, token) =
-        (world.client(&made.result.secret.expect("a secret")), made.result.token.expect("a token"));
+        (test_server.client(&made.result.secret.expect("a secret")), made.result.token.expect("a token"));
     // It is authorized, then waits for a registry until it has lost that authorization.
-    let silent = world.registry.silent.clone().lock_owned().await;
-    let (id, asked) = (world.id(), world.registry.asked.load(Ordering::SeqCst));
+    let silent = test_server.registry.silent.clone().lock_owned().await;
+    let (id, request_count) = (test_server.id(), test_server.registry.asked.load(Ordering::SeqCst));
     let late = tokio::spawn(async move {
         client.write(routes::APPLY, &[&name("main")], id, &shop("registry.test/shop:2")).await
     });
-    while world.registry.asked.load(Ordering::SeqCst) == asked {
+    while test_server.registry.asked.load(Ordering::SeqCst) == request_count {
         tokio::task::yield_now().await;
     }
-    world.owner().order(routes::TOKEN_REVOKE, &[&token], world.id()).await.expect("revoked");
-    let head = world.core.head().event;
+    test_server.owner().order(routes::TOKEN_REVOKE, &[&token], test_server.id()).await.expect("revoked");
+    let head = test_server.core.head().event;
     drop(silent);
     let late = refusal(soon("an answer", late).await.expect("no panic").expect_err("too late"));
     assert_eq!((late.code, late.status, late.outcome), (Code::Unauthenticated, 401, Outcome::NotExecuted));
-    assert_eq!(world.core.head().event, head, "nothing was written for it");
+    assert_eq!(test_server.core.head().event, head, "nothing was written for it");
 }
 
 #[tokio::test]
-async fn a_hundred_megabytes_are_refused_and_the_answer_arrives() {
-    let world = World::start().await;
+async fn oversized_body_is_rejected_with_a_response() {
+    let test_server = TestServer::start().await;
     let path = "/v1/orgs/main/apply";
     let large = || vec![b'x'; 100 << 20];
     let send = || {
-        world.bare("POST", path).bearer_auth(OWNER).header(routes::IDEMPOTENCY_KEY, world.id().to_string())
+        test_server
+            .bare("POST", path)
+            .bearer_auth(OWNER)
+            .header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())
     };
     let (status, announced) = problem(send().body(large())).await;
     assert_eq!((status, announced.code, announced.outcome), (413, Code::BodyTooLarge, Outcome::NotExecuted));
@@ -420,14 +446,14 @@ async fn a_hundred_megabytes_are_refused_and_the_answer_arrives() {
 }
 
 #[tokio::test]
-async fn an_unsound_manifest_is_refused_with_its_place_before_any_registry_is_asked() {
-    let world = World::start().await;
+async fn invalid_manifest_fails_with_location_before_registry_call() {
+    let test_server = TestServer::start().await;
     let mut request = shop("registry.test/shop:1");
     request.manifest.processes.get_mut(&name("web")).expect("web").replicas = limits::REPLICAS + 1;
     let refused = refusal(
-        world
+        test_server
             .owner()
-            .write(routes::APPLY, &[&name("main")], world.id(), &request)
+            .write(routes::APPLY, &[&name("main")], test_server.id(), &request)
             .await
             .expect_err("unsound"),
     );
@@ -435,26 +461,26 @@ async fn an_unsound_manifest_is_refused_with_its_place_before_any_registry_is_as
         (refused.code, refused.path.as_deref()),
         (Code::InvalidManifest, Some("processes.web.replicas"))
     );
-    assert_eq!(world.registry.asked.load(Ordering::SeqCst), 0);
+    assert_eq!(test_server.registry.asked.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test]
-async fn a_plan_says_what_would_change_and_writes_nothing() {
-    let world = World::start().await;
+async fn plan_shows_changes_and_writes_nothing() {
+    let test_server = TestServer::start().await;
     let request = shop("registry.test/shop:1");
-    let first = world.owner().plan(&name("main"), &request).await.expect("a plan");
+    let first = test_server.owner().plan(&name("main"), &request).await.expect("a plan");
     assert!(!first.release_exists && first.changes.iter().all(|change| change.before.is_none()));
-    world.apply("registry.test/shop:1").await;
-    let head = world.core.head().event;
-    let same = world.owner().plan(&name("main"), &request).await.expect("a plan");
+    test_server.apply("registry.test/shop:1").await;
+    let head = test_server.core.head().event;
+    let same = test_server.owner().plan(&name("main"), &request).await.expect("a plan");
     assert!(same.changes.is_empty() && same.release_exists, "{same:?}");
     assert!(same.rolling.is_some(), "the deploy that is to be followed: {same:?}");
     assert!(!same.warnings.iter().any(|warning| warning.contains("under way")), "{:?}", same.warnings);
-    scale(&world.owner(), world.id(), 5).await.expect("scaled");
+    scale(&test_server.owner(), test_server.id(), 5).await.expect("scaled");
     let mut next = shop("registry.test/shop:2");
     next.manifest.processes.get_mut(&name("web")).expect("web").memory =
         holdfast_types::ByteSize::from_mib(128);
-    let plan = world.owner().plan(&name("main"), &next).await.expect("a plan");
+    let plan = test_server.owner().plan(&name("main"), &next).await.expect("a plan");
     let shown: Vec<_> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(shown, ["image.ref", "image.digest", "processes.web.memory"]);
     assert!(plan.warnings.iter().any(|warning| warning.contains("takes its place")), "{:?}", plan.warnings);
@@ -463,41 +489,45 @@ async fn a_plan_says_what_would_change_and_writes_nothing() {
         "{:?}",
         plan.warnings
     );
-    assert_eq!(world.core.head().event.get(), head.get() + 2, "only the scale was written");
+    assert_eq!(test_server.core.head().event.get(), head.get() + 2, "only the scale was written");
 }
 
 #[tokio::test]
-async fn a_secret_or_a_namespace_alone_is_a_change_and_a_missing_secret_is_named() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
-    crate::http_api::config::make(&world, "shop", Default::default()).await;
+async fn plan_detects_secret_or_namespace_change_and_missing_secret() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    crate::http_api::config::make(&test_server, "shop", Default::default()).await;
     let mut next = shop("registry.test/shop:1");
     next.manifest.secrets.required.insert("API_KEY".parse().expect("a name"));
     next.manifest.config.namespaces.push("shop".parse().expect("a namespace"));
-    let plan = world.owner().plan(&name("main"), &next).await.expect("a plan");
+    let plan = test_server.owner().plan(&name("main"), &next).await.expect("a plan");
     let shown: Vec<_> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(shown, ["secrets.API_KEY", "config.shop"]);
     next.manifest.config.namespaces.clear();
-    let receipt =
-        world.owner().write(routes::APPLY, &[&name("main")], world.id(), &next).await.expect("applied");
+    let receipt = test_server
+        .owner()
+        .write(routes::APPLY, &[&name("main")], test_server.id(), &next)
+        .await
+        .expect("applied");
     let (org, app, env) = place();
     let deploy = receipt.result.deploy.expect("a deploy");
-    let waits = world.owner().read(routes::DEPLOY_ONE, &[&org, &app, &env, &deploy]).await.expect("its row");
+    let waits =
+        test_server.owner().read(routes::DEPLOY_ONE, &[&org, &app, &env, &deploy]).await.expect("its row");
     let last = waits.steps.last().expect("a step");
     assert!(last.ends_with("holdfast secrets set API_KEY"), "{waits:?}");
 }
 
 #[tokio::test]
-async fn what_a_plan_showed_is_applied_without_asking_its_registry_again() {
-    let world = World::start().await;
-    let (owner, org) = (world.owner(), name("main"));
-    let asked = || world.registry.asked.load(Ordering::SeqCst);
+async fn planned_image_is_applied_without_second_registry_lookup() {
+    let test_server = TestServer::start().await;
+    let (owner, org) = (test_server.owner(), name("main"));
+    let asked = || test_server.registry.asked.load(Ordering::SeqCst);
     let request = shop("registry.test/shop:1");
     let shown = owner.plan(&org, &request).await.expect("planned").image;
     let apply = async |digest: &holdfast_types::Digest| {
         let request = holdfast_api::ApplyRequest { digest: Some(digest.clone()), ..request.clone() };
         owner
-            .write(routes::APPLY, &[&org], world.id(), &request)
+            .write(routes::APPLY, &[&org], test_server.id(), &request)
             .await
             .expect("applied")
             .result
@@ -512,30 +542,30 @@ async fn what_a_plan_showed_is_applied_without_asking_its_registry_again() {
 }
 
 #[tokio::test]
-async fn if_match_lets_only_those_write_who_saw_what_is_there() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
+async fn if_match_rejects_stale_writes() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
     let path = "/v1/orgs/main/apps/shop/envs/prod";
-    let seen = world.bare("GET", path).bearer_auth(OWNER).send().await.expect("an answer");
+    let seen = test_server.bare("GET", path).bearer_auth(OWNER).send().await.expect("an answer");
     let tag = seen.headers()["etag"].to_str().expect("text").to_owned();
     let send = |tag: &str, replicas: u32| {
-        let request = world
+        let request = test_server
             .bare("POST", &format!("{path}/scale"))
             .bearer_auth(OWNER)
             .header("if-match", tag.to_owned());
         let body = format!(r#"{{"process":"web","replicas":{replicas}}}"#);
-        request.header(routes::IDEMPOTENCY_KEY, world.id().to_string()).body(body)
+        request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string()).body(body)
     };
     assert_eq!(send(&tag, 6).send().await.expect("an answer").status(), 200);
     let (status, stale) = problem(send(&tag, 7)).await;
     assert_eq!((status, stale.code), (412, Code::PreconditionFailed));
     assert_eq!(send("*", 8).send().await.expect("an answer").status(), 200);
     let (_, new) = problem(
-        world
+        test_server
             .bare("POST", "/v1/orgs/main/apply")
             .bearer_auth(OWNER)
             .header("if-match", "*")
-            .header(routes::IDEMPOTENCY_KEY, world.id().to_string())
+            .header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())
             .json(&holdfast_api::ApplyRequest { env: name("new"), ..shop("registry.test/shop:1") }),
     )
     .await;
@@ -543,35 +573,38 @@ async fn if_match_lets_only_those_write_who_saw_what_is_there() {
 }
 
 #[tokio::test]
-async fn rollback_deploy_and_restart_go_through_the_same_door() {
-    let world = World::start().await;
-    world.apply("registry.test/shop:1").await;
+async fn rollback_deploy_and_restart_share_the_write_path() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
     let (org, app, env) = place();
     let at: PathParams<'_> = &[&org, &app, &env];
     let second = DeployRequest { image: "registry.test/shop:2".into() };
-    let second = world.owner().write(routes::DEPLOY, at, world.id(), &second).await.expect("deployed");
+    let second =
+        test_server.owner().write(routes::DEPLOY, at, test_server.id(), &second).await.expect("deployed");
     assert_eq!(second.result.release_number, Some(2));
     assert_eq!(second.result.image.expect("pinned"), pinned("registry.test/shop:2"));
     let back = RollbackRequest { release: Some("1".into()) };
-    let back = world.owner().write(routes::ROLLBACK, at, world.id(), &back).await.expect("rolled back");
+    let back =
+        test_server.owner().write(routes::ROLLBACK, at, test_server.id(), &back).await.expect("rolled back");
     assert_eq!(back.result.release_number, Some(1));
     let missing = RollbackRequest { release: Some("77".into()) };
-    let missing =
-        refusal(world.owner().write(routes::ROLLBACK, at, world.id(), &missing).await.expect_err("none"));
+    let missing = refusal(
+        test_server.owner().write(routes::ROLLBACK, at, test_server.id(), &missing).await.expect_err("none"),
+    );
     assert_eq!((missing.code, missing.outcome), (Code::NotFound, Outcome::NotExecuted));
-    let restart = world
+    let restart = test_server
         .owner()
-        .write(routes::RESTART, at, world.id(), &RestartRequest::default())
+        .write(routes::RESTART, at, test_server.id(), &RestartRequest::default())
         .await
         .expect("restarted");
     assert_eq!(restart.result.release_number, Some(1), "the one under way");
-    let nothing = scale(&world.owner(), world.id(), 2).await.expect("executed");
+    let nothing = scale(&test_server.owner(), test_server.id(), 2).await.expect("executed");
     assert!(nothing.result.unchanged.is_some(), "{nothing:?}");
 }
 
 #[tokio::test]
 async fn a_tokens_secret_is_shown_once() {
-    let world = World::start().await;
+    let test_server = TestServer::start().await;
     let request = TokenRequest {
         name: name("ci"),
         role: TokenRole::Viewer,
@@ -579,22 +612,23 @@ async fn a_tokens_secret_is_shown_once() {
         expires_in: DurationMs::from_secs(60),
         scopes: None,
     };
-    let id = world.id();
-    let made = world.owner().write(routes::TOKEN_CREATE, &[], id, &request).await.expect("made");
+    let id = test_server.id();
+    let made = test_server.owner().write(routes::TOKEN_CREATE, &[], id, &request).await.expect("made");
     let secret = made.result.secret.clone().expect("a secret");
     assert!(secret.starts_with("hf_") && secret.len() == 67);
-    let again = world.owner().write(routes::TOKEN_CREATE, &[], id, &request).await.expect("the same receipt");
+    let again =
+        test_server.owner().write(routes::TOKEN_CREATE, &[], id, &request).await.expect("the same receipt");
     assert_eq!(again.result.secret, None);
     assert!(again.result.unchanged.is_some());
     assert_eq!((again.event, again.result.token), (made.event, made.result.token));
-    let who = world.client(&secret).read(routes::WHOAMI, &[]).await.expect("let in");
+    let who = test_server.client(&secret).read(routes::WHOAMI, &[]).await.expect("let in");
     assert_eq!((who.role, who.org), (TokenRole::Viewer, Some(name("main"))));
-    world.clock.advance(DurationMs::from_secs(61));
+    test_server.clock.advance(DurationMs::from_secs(61));
     assert_eq!(
-        world.client(&secret).read(routes::WHOAMI, &[]).await.expect_err("expired").code(),
+        test_server.client(&secret).read(routes::WHOAMI, &[]).await.expect_err("expired").code(),
         Some(Code::Unauthenticated)
     );
-    let page = world
+    let page = test_server
         .owner()
         .read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default())
         .await
@@ -604,8 +638,8 @@ async fn a_tokens_secret_is_shown_once() {
 }
 
 #[tokio::test]
-async fn a_revoked_token_opens_nothing_from_then_on() {
-    let world = World::start().await;
+async fn revoked_token_is_rejected_immediately() {
+    let test_server = TestServer::start().await;
     let request = TokenRequest {
         name: name("ci"),
         role: TokenRole::Owner,
@@ -613,12 +647,13 @@ async fn a_revoked_token_opens_nothing_from_then_on() {
         expires_in: DurationMs::from_secs(60),
         scopes: None,
     };
-    let made = world.owner().write(routes::TOKEN_CREATE, &[], world.id(), &request).await.expect("made");
-    let client = world.client(&made.result.secret.expect("a secret"));
+    let made =
+        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
+    let client = test_server.client(&made.result.secret.expect("a secret"));
     client.read(routes::WHOAMI, &[]).await.expect("let in");
-    world
+    test_server
         .owner()
-        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], world.id())
+        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], test_server.id())
         .await
         .expect("revoked");
     assert_eq!(

@@ -53,7 +53,7 @@ pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> boo
 
 /// Waits until another node has executed a write.
 async fn moves(world: &Arc<World>, tasks: &SimTasks, old: NodeId) -> bool {
-    let (begun, mut asked, mut sent) = (Instant::now(), Instant::now(), Vec::new());
+    let (begun, mut last_request, mut sent) = (Instant::now(), Instant::now(), Vec::new());
     while begun.elapsed() < GOES_ON {
         tokio::time::sleep(LOOK).await;
         if round::broken(world, tasks) {
@@ -64,8 +64,8 @@ async fn moves(world: &Arc<World>, tasks: &SimTasks, old: NodeId) -> bool {
             if round::write(world, leader, &mut sent).await.is_some() {
                 return true;
             }
-        } else if world.plan.failover == Failover::Operator && asked.elapsed() > ASKS {
-            asked = Instant::now();
+        } else if world.plan.failover == Failover::Operator && last_request.elapsed() > ASKS {
+            last_request = Instant::now();
             let others = world.running(old).map(|(_, log)| log.status().voters).unwrap_or_default();
             let other = others.into_iter().find(|other| *other != old);
             match (leader, other) {

@@ -124,8 +124,8 @@ async fn whole(world: Arc<World>, cut: Cut, came: Arc<Mutex<PowerCutOutcome>>) {
         .observed(world.era())
         .promotions
         .iter()
-        .find(|asked| asked.node == candidate)
-        .and_then(|asked| asked.result.clone());
+        .find(|request| request.node == candidate)
+        .and_then(|request| request.result.clone());
     let moved = round::leader(&world) == Some(candidate);
     tell(&|came| (came.promotion_result, came.moved) = (promotion_result.clone(), moved));
 }
@@ -176,7 +176,7 @@ async fn change(world: &Arc<World>, tasks: &SimTasks, (candidate, victim): (Node
             world.start(victim);
         }
         let succeeded =
-            |asked: &super::PromotionRequest| matches!(asked.result, Some(Promotion::Succeeded(_)));
+            |request: &super::PromotionRequest| matches!(request.result, Some(Promotion::Succeeded(_)));
         if let When::After(operation) = cut.when
             && !is_promoted
             && world.observed(world.era()).promotions.iter().any(succeeded)
@@ -191,7 +191,9 @@ async fn change(world: &Arc<World>, tasks: &SimTasks, (candidate, victim): (Node
         let sequences = world.running(candidate).is_some_and(|(_, log)| log.authority().borrow().is_some());
         if writes && sequences {
             written = round::write(world, candidate, &mut sent).await;
-        } else if world.observed(world.era()).promotions.iter().any(|asked| asked.result.is_some()) && !gone {
+        } else if world.observed(world.era()).promotions.iter().any(|request| request.result.is_some())
+            && !gone
+        {
             break;
         }
     }

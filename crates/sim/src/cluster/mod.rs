@@ -17,6 +17,7 @@
 
 mod client;
 mod clock;
+pub(crate) mod coverage_counters;
 mod disk;
 mod faults;
 mod hanging_disk;
@@ -28,13 +29,12 @@ mod recovery;
 mod round;
 mod server;
 mod slow_epoch;
-pub(crate) mod tally;
 mod world;
 
+pub use coverage_counters::Tally;
 pub use interrupted_promotion::{Cut, CutShort, Victim, When, cut_short};
 pub use observations::{Call, Claim, Observations, PromotionRequest};
 pub use slow_epoch::{SlowEpoch, slow_epoch};
-pub use tally::Tally;
 
 use crate::Violation;
 use holdfast_log::{cluster::Failover, wal};

@@ -87,11 +87,11 @@ impl Observations {
     /// Later events and leadership claims are uncertain.
     #[must_use]
     pub fn recovered(&self, node: NodeId, kept: Head) -> Self {
-        let forget = |asked: &PromotionRequest| match asked.result {
+        let forget = |request: &PromotionRequest| match request.result {
             Some(Promotion::Succeeded(epoch)) if epoch > kept.epoch => {
-                PromotionRequest { result: None, ..asked.clone() }
+                PromotionRequest { result: None, ..request.clone() }
             }
-            _ => asked.clone(),
+            _ => request.clone(),
         };
         // A call whose events were lost has an unknown outcome.
         let calls = self.calls.iter().cloned().map(|call| match call.answer {

@@ -19,7 +19,7 @@ mod volumes;
 mod workload;
 mod world;
 
-use crate::{Violation, cluster::tally::tally};
+use crate::{Violation, cluster::coverage_counters::tally};
 use holdfast_types::DurationMs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::World;

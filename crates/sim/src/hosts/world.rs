@@ -19,10 +19,9 @@ use holdfast_domain::{
 };
 use holdfast_rt::SimRandom;
 use holdfast_types::{
-    Generation,
-    history::follows,
-    limits,
+    Generation, limits,
     plan::{NodePlan, NodeRole},
+    plan_lineage::follows,
 };
 
 /// The identity of the log.

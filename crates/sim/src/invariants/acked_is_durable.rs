@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_acknowledgement_is_seen() {
+    fn detects_lost_acknowledged_write() {
         let mut history = History { acked: EventId::new(3), ..History::default() };
         let mut state = State::default();
         assert!(check(&history, &state, EventId::ZERO).is_err());

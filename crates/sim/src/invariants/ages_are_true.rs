@@ -34,7 +34,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn old_data_that_is_called_fresh_is_seen() {
+    fn detects_stale_data_reported_as_fresh() {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
         let known = vec![(at(10), EventId::new(3)), (at(20), EventId::new(7))];

@@ -35,7 +35,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_or_lost_event_is_seen() {
+    fn detects_changed_or_lost_event() {
         let mut history = History::default();
         history.saw(&records(&["a", "b"]));
         assert_eq!(check(&history, &records(&["a", "b", "c"])), Ok(()));

@@ -53,7 +53,7 @@ mod tests {
     use holdfast_types::Epoch;
 
     #[test]
-    fn a_gap_a_double_and_a_short_read_are_seen() {
+    fn detects_gap_duplicate_and_short_read() {
         let log = holdfast_log::MemoryLog::new();
         let head = |event| Head { event: EventId::new(event), ..holdfast_log::Log::head(&log) };
         let record = |id| Record { id: EventId::new(id), epoch: Epoch::new(1), bytes: "e".into() };

@@ -36,22 +36,22 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
         let Some(node) = entry.opens else { continue };
         let before = holder.replace(node).filter(|before| *before != node);
         let all = observed.promotions.iter().enumerate();
-        let asked = all.clone().find(|(_, asked)| asked.why == entry.why);
-        if let Some((_, asked)) = asked.filter(|(_, asked)| asked.node != node) {
-            return broken(format!("{} was named in {:?}, and {entry:?}", asked.node, asked.why));
+        let request = all.clone().find(|(_, request)| request.why == entry.why);
+        if let Some((_, request)) = request.filter(|(_, request)| request.node != node) {
+            return broken(format!("{} was named in {:?}, and {entry:?}", request.node, request.why));
         }
         let Some(before) = before else { continue };
         // A promoted node that died before its epoch was written campaigns again by itself, without the reason.
-        let by_word = asked.or_else(|| {
+        let by_word = request.or_else(|| {
             let is_it =
-                |place: &usize, asked: &PromotionRequest| is_open(asked, node) && !used.contains(place);
-            all.clone().find(|(place, asked)| entry.why == WORD_LOST && is_it(place, asked))
+                |place: &usize, request: &PromotionRequest| is_open(request, node) && !used.contains(place);
+            all.clone().find(|(place, request)| entry.why == WORD_LOST && is_it(place, request))
         });
         // So does one that was handed the lead by a leader that was to be removed.
         let after_removal = [REMOVED, ELECTED, WORD_LOST].contains(&&*entry.why) && removed.contains(&before);
         let recovered = entry.why == RECOVERED && observed.recovered == Some(node);
         match by_word {
-            _ if failover == Failover::Automatic && asked.is_none() => {}
+            _ if failover == Failover::Automatic && request.is_none() => {}
             _ if after_removal || recovered => {}
             None => return broken(format!("authority moves from {before} by no word: {entry:?}")),
             Some((place, _)) if !used.insert(place) => {
@@ -64,9 +64,9 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
 }
 
 /// Whether this request may have started the node's election, whatever its response was.
-fn is_open(asked: &PromotionRequest, node: NodeId) -> bool {
-    let over = matches!(asked.result, Some(Promotion::Denied(_) | Promotion::NotWon));
-    asked.node == node && !over
+fn is_open(request: &PromotionRequest, node: NodeId) -> bool {
+    let over = matches!(request.result, Some(Promotion::Denied(_) | Promotion::NotWon));
+    request.node == node && !over
 }
 
 /// Checks that each removal has its own confirmation, except for members of a lost cluster.
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_without_a_word_or_by_a_used_or_foreign_one_is_seen() {
+    fn detects_missing_reused_or_foreign_failover_confirmation() {
         let mut observed = Observations::default();
         let (_, why) = observed.wanted(NodeId::from_u128(2));
         let operator = |entries: &[Entry]| check(&observed, Failover::Operator, entries);

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_holder_and_a_late_entry_are_seen() {
+    fn detects_second_leader_and_late_entry() {
         let mut observed = Observations::default();
         let good = [entry(1, 1, true), entry(1, 1, false), entry(2, 2, true), entry(2, 2, false)];
         assert_eq!(check(&observed, &good), Ok(()));

@@ -15,16 +15,16 @@ pub const NAME: &str = "promotion_is_atomic";
 /// The violation.
 pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
-    for asked in &observed.promotions {
-        let moved = entries.iter().find(|entry| entry.opens.is_some() && entry.why == asked.why);
-        if let (Some(Promotion::Denied(_) | Promotion::NotWon), Some(moved)) = (&asked.result, moved) {
-            return broken(format!("{asked:?} was observed, and the log has {moved:?}"));
+    for request in &observed.promotions {
+        let moved = entries.iter().find(|entry| entry.opens.is_some() && entry.why == request.why);
+        if let (Some(Promotion::Denied(_) | Promotion::NotWon), Some(moved)) = (&request.result, moved) {
+            return broken(format!("{request:?} was observed, and the log has {moved:?}"));
         }
-        if let Some(Promotion::Succeeded(epoch)) = asked.result {
+        if let Some(Promotion::Succeeded(epoch)) = request.result {
             let opened = entries.iter().find(|entry| entry.opens.is_some() && entry.epoch == epoch);
-            if opened.and_then(|entry| entry.opens) != Some(asked.node) {
+            if opened.and_then(|entry| entry.opens) != Some(request.node) {
                 let what =
-                    format!("{} was promoted in epoch {epoch}, and the log has {opened:?}", asked.node);
+                    format!("{} was promoted in epoch {epoch}, and the log has {opened:?}", request.node);
                 return broken(what);
             }
         }
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promotion_that_is_not_in_the_log_is_seen() {
+    fn detects_promotion_missing_from_log() {
         let mut observed = Observations::default();
         let (_, why) = observed.wanted(NodeId::from_u128(2));
         observed.promotions[0].result = Some(Promotion::Succeeded(Epoch::new(3)));
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denied_promotion_that_happens_is_seen() {
+    fn detects_denied_promotion_taking_effect() {
         let mut observed = Observations::default();
         let (_, why) = observed.wanted(NodeId::from_u128(2));
         observed.promotions[0].result = Some(Promotion::Denied(Denied::IsPrimary));

@@ -19,10 +19,10 @@ pub fn of_majority(mut clocks: Vec<i64>) -> Option<i64> {
 /// Checks a time observed at `now`, the true time, against how far a majority was ever ahead.
 ///
 /// # Errors
-/// It is further ahead than that by more than [`limits::CLOCK_OFF`].
+/// It is further ahead than that by more than [`limits::CLOCK_SKEW_MAX`].
 pub fn check(what: &str, observed: Timestamp, now: Timestamp, ahead: i64) -> Result<(), Violation> {
     let most = Timestamp::from_ms(now.as_ms().saturating_add_signed(ahead));
-    if observed <= most.plus(limits::CLOCK_OFF) {
+    if observed <= most.plus(limits::CLOCK_SKEW_MAX) {
         return Ok(());
     }
     let (far, ahead) = (observed.since(now), DurationMs::from_ms(ahead.max(0).cast_unsigned()));
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_of_one_clock_is_seen() {
+    fn detects_time_taken_from_single_clock() {
         let (now, hour) = (Timestamp::from_ms(1_800_000_000_000), 3_600_000);
         assert_eq!(of_majority(vec![0, hour, 3]), Some(3));
         assert_eq!(of_majority(vec![hour, 3]), Some(3));

@@ -3,7 +3,7 @@
 
 use super::{
     Cluster,
-    wire::{self, Answer, Call, Lost},
+    http_client::{self, Answer, Call, Lost},
 };
 use crate::net::Host;
 use holdfast_types::{RequestId, Timestamp};
@@ -22,7 +22,7 @@ use std::{
 /// Between two writes of one client.
 const PAUSE: Duration = Duration::from_millis(10);
 /// How long a client waits for one answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a client was told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,17 +85,17 @@ pub fn told(answer: &Result<Answer, Lost>) -> (Told, String) {
 
 /// One write through one member.
 pub fn write(cluster: &Cluster, at: usize) -> Line {
-    write_from(cluster.host(at), cluster.token(), PATIENCE)
+    write_from(cluster.host(at), cluster.token(), TIMEOUT)
 }
 
-fn write_from(host: &Host, token_of_owner: &str, patience: Duration) -> Line {
+fn write_from(host: &Host, token_of_owner: &str, timeout: Duration) -> Line {
     let request = fresh();
     let (bearer, id) = (format!("Bearer {token_of_owner}"), request.to_string());
     let headers = [("authorization", bearer.as_str()), ("idempotency-key", id.as_str())];
     let body = token();
     let sent = Instant::now();
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&body) };
-    let answer = wire::call(host, &call, patience);
+    let answer = http_client::call(host, &call, timeout);
     let (told, words) = told(&answer);
     Line { request, told, sent, answered: Instant::now(), words }
 }
@@ -126,7 +126,7 @@ impl Writers {
             std::thread::spawn(move || {
                 let mut lines = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    let line = write_from(&host, &token, PATIENCE);
+                    let line = write_from(&host, &token, TIMEOUT);
                     executed.fetch_add(u64::from(matches!(line.told, Told::Executed(_))), Ordering::Relaxed);
                     lines.push(line);
                     std::thread::sleep(pause);

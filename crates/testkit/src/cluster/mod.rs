@@ -1,11 +1,12 @@
 //! A cluster of real servers, each on a machine of its own, asked and broken from outside.
 
+pub mod http_client;
 pub mod ledger;
-pub mod wire;
 
 use crate::net::{Host, Net};
 use crate::{Cli, Outcome, Process, kill, wait_for};
 use holdfast_rt::Failpoint;
+use http_client::{Answer, Call, Lost};
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
@@ -19,7 +20,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use wire::{Answer, Call, Lost};
 
 /// How long something that must happen may take.
 pub const SOON: Duration = Duration::from_secs(40);
@@ -151,8 +151,8 @@ impl Cluster {
 
     /// Makes machine 0 the first member, and starts it.
     pub fn found(&mut self, flags: &[&str]) {
-        let said = self.init(0, flags).executed().expect("a founder");
-        let token = said.stdout.split_whitespace().find(|word| word.starts_with("hf_"));
+        let output = self.init(0, flags).executed().expect("a founder");
+        let token = output.stdout.split_whitespace().find(|word| word.starts_with("hf_"));
         self.token = token.expect("the owner's token is printed").to_owned();
         self.tls = self.is_reached.then(|| trusting(&self.authority()));
         self.start(0);
@@ -170,8 +170,8 @@ impl Cluster {
 
     /// A secret that lets one in, made at a member.
     pub fn secret(&self, at: usize) -> String {
-        let said = self.cli(at, &["cluster", "join-token"]).executed().expect("a secret");
-        said.stdout.trim().to_owned()
+        let output = self.cli(at, &["cluster", "join-token"]).executed().expect("a secret");
+        output.stdout.trim().to_owned()
     }
 
     /// Runs `cluster join` on a machine, as the member of this name, at that member.
@@ -211,12 +211,12 @@ impl Cluster {
     }
 
     /// The same, as these know it.
-    pub fn all_vote_of(&self, asked: &[usize], count: usize) {
+    pub fn all_vote_of(&self, members: &[usize], count: usize) {
         wait_for("all members to vote", SOON, || {
-            asked.iter().all(|at| self.votes(*at) == Some(count)).then_some(())
+            members.iter().all(|at| self.votes(*at) == Some(count)).then_some(())
         })
         .unwrap_or_else(|error| {
-            panic!("{error}: {:?}", asked.iter().map(|at| self.status(*at)).collect::<Vec<_>>())
+            panic!("{error}: {:?}", members.iter().map(|at| self.status(*at)).collect::<Vec<_>>())
         });
     }
 
@@ -240,10 +240,10 @@ impl Cluster {
         let live = Call { method: "GET", path: "/health/live", headers: &[], body: None };
         let host = net.host(at);
         let answered = process.wait_until("an answer", SOON, || {
-            let patience = Duration::from_secs(1);
+            let timeout = Duration::from_secs(1);
             let answer = match tls {
-                Some(tls) => wire::call_over_tls(host, tls, &live, patience),
-                None => wire::call(host, &live, patience),
+                Some(tls) => http_client::call_over_tls(host, tls, &live, timeout),
+                None => http_client::call(host, &live, timeout),
             };
             answer.ok().filter(|answer| answer.status == 200)
         });
@@ -416,13 +416,13 @@ impl Cluster {
     }
 
     /// Asks a member as the owner.
-    pub fn call(&self, at: usize, asked: &Call<'_>, patience: Duration) -> Result<Answer, Lost> {
+    pub fn call(&self, at: usize, request: &Call<'_>, timeout: Duration) -> Result<Answer, Lost> {
         let bearer = format!("Bearer {}", self.token);
-        let headers = [&[("authorization", bearer.as_str())], asked.headers].concat();
-        let call = Call { method: asked.method, path: asked.path, headers: &headers, body: asked.body };
+        let headers = [&[("authorization", bearer.as_str())], request.headers].concat();
+        let call = Call { method: request.method, path: request.path, headers: &headers, body: request.body };
         match &self.tls {
-            Some(tls) => wire::call_over_tls(self.host(at), tls, &call, patience),
-            None => wire::call(self.host(at), &call, patience),
+            Some(tls) => http_client::call_over_tls(self.host(at), tls, &call, timeout),
+            None => http_client::call(self.host(at), &call, timeout),
         }
     }
 

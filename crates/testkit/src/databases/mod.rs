@@ -1,7 +1,7 @@
 //! Debian's PostgreSQL, MariaDB and SQLite as apps with a volume: their images, manifests and clients.
 
-mod numbers;
-pub use numbers::{Numbers, now_ms};
+mod sequence_writer;
+pub use sequence_writer::{Numbers, now_ms};
 
 mod session;
 pub use session::Session;

@@ -10,7 +10,7 @@ use std::{
 };
 
 /// How long a statement may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The line that follows the rows of a statement that succeeded. Each client ends at the first error.
 const DONE: &str = "done";
 
@@ -42,7 +42,7 @@ impl Session {
 
     fn start(mut command: Command) -> std::io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
-        ours.set_read_timeout(Some(PATIENCE))?;
+        ours.set_read_timeout(Some(TIMEOUT))?;
         let end = || theirs.try_clone().map(|end| Stdio::from(OwnedFd::from(end)));
         let client = command.stdin(end()?).stdout(end()?).stderr(end()?).spawn()?;
         Ok(Self { client, stream: BufReader::new(ours) })

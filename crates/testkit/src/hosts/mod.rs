@@ -9,8 +9,8 @@
 //!
 //! Hosts share the file system, so each can read an image in an OCI layout (`oci:PATH:TAG`). Logs are in `logs/NAME.log`.
 
-mod cuts;
-pub use cuts::Traffic;
+mod partitions;
+pub use partitions::Traffic;
 
 mod site;
 pub use site::Site;

@@ -36,9 +36,9 @@ use std::{
 };
 
 /// The interval at which log sizes are checked.
-pub(super) const LOG_LOOK: DurationMs = DurationMs::from_ms(500);
+pub(super) const LOG_SIZE_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// How long a receiver of logs may take for a batch.
-const LOG_DELIVERY: DurationMs = DurationMs::from_secs(60);
+const LOG_DELIVERY_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 
 /// A line and its instance.
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ pub(crate) async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Deliv
         let Ok((batch, held)) = collect.await else { return };
         collector = held;
         if batch.entries.is_empty() && batch.offsets.is_none() {
-            tokio::time::sleep(LOG_LOOK.into()).await;
+            tokio::time::sleep(LOG_SIZE_CHECK_INTERVAL.into()).await;
             continue;
         }
         while let Err(error) = send((&sender, &to), &batch.entries, &delivery).await {
@@ -125,8 +125,10 @@ async fn send(
         return Ok(());
     }
     let count = entries.len() as u64;
-    let sent = tokio::time::timeout(Duration::from(LOG_DELIVERY), sender.send(entries)).await;
-    match sent.unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {}", LOG_DELIVERY)))) {
+    let sent = tokio::time::timeout(Duration::from(LOG_DELIVERY_TIMEOUT), sender.send(entries)).await;
+    match sent
+        .unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {}", LOG_DELIVERY_TIMEOUT))))
+    {
         Ok(refused) => {
             delivery.lines.fetch_add(count.saturating_sub(refused), Relaxed);
             delivery.refused.fetch_add(refused, Relaxed);

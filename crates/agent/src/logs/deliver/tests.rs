@@ -148,12 +148,12 @@ async fn is_not_delivered<T>(lines: usize, receiver: fn(tokio::net::TcpStream) -
 
 /// As rsyslog does when it stops just after it has accepted a connection.
 #[tokio::test]
-async fn a_receiver_that_closes_before_the_batch_arrives_has_not_accepted_it() {
+async fn early_close_does_not_acknowledge_batch() {
     is_not_delivered(1, drop).await;
 }
 
 #[tokio::test]
-async fn a_receiver_that_acknowledges_only_a_part_of_the_batch_has_not_accepted_it() {
+async fn partial_ack_does_not_acknowledge_batch() {
     is_not_delivered(100, |connection| connection).await;
 }
 

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddrV4;
 
 /// The interval for checking that an instance without a probe still listens.
-pub(crate) const PROBE_LISTENS: DurationMs = DurationMs::from_secs(1);
+pub(crate) const PROBE_LISTEN_RECHECK_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// How long a relay waits for an app to take a connection.
 pub(crate) const RELAY_CONNECT: DurationMs = DurationMs::from_secs(5);
 

@@ -1,8 +1,8 @@
 //! The agent's side of the relay.
 
-use super::{NO, PROBE_LISTENS, Request, SOCKET, YES};
+use super::{NO, PROBE_LISTEN_RECHECK_INTERVAL, Request, SOCKET, YES};
 use crate::{
-    dns::RESOLVER_UPSTREAM,
+    dns::RESOLVER_UPSTREAM_TIMEOUT,
     host::preflight::Tools,
     instance::supervisor::add_one,
     probe::{Namespace, Own},
@@ -107,7 +107,7 @@ impl RelaySupervisor {
         loop {
             let running = self.running.lock().clone();
             let Some(process) = running else {
-                tokio::time::sleep(Duration::from(PROBE_LISTENS)).await;
+                tokio::time::sleep(Duration::from(PROBE_LISTEN_RECHECK_INTERVAL)).await;
                 continue;
             };
             process.ended().await;
@@ -199,7 +199,7 @@ impl RelaySupervisor {
 /// Sends a request with file descriptors to the relay, and returns its answer. Blocks for a short time.
 fn send_request(helper: &Helper, request: &Request, descriptors: &[BorrowedFd<'_>]) -> io::Result<bool> {
     let relay = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    sockopt::set_socket_timeout(&relay, sockopt::Timeout::Recv, Some(RESOLVER_UPSTREAM.into()))?;
+    sockopt::set_socket_timeout(&relay, sockopt::Timeout::Recv, Some(RESOLVER_UPSTREAM_TIMEOUT.into()))?;
     connect(&relay, &SocketAddrUnix::new(helper.directory.join(SOCKET))?)?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut extra = SendAncillaryBuffer::new(&mut space);

@@ -92,7 +92,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_newest_the_proven_and_the_wanted_are_kept() {
+    fn keeps_newest_verified_and_requested() {
         let mut all: Vec<Backup> = (1..=6).map(backup).collect();
         assert_eq!(expired_backups(&all, Some(&policy(4, &[])), &[]), ["1-id", "2-id"]);
         assert_eq!(expired_backups(&all, None, &[]), [""; 0]);
@@ -103,14 +103,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_backup_with_a_time_in_the_future_does_not_displace_later_ones() {
+    fn future_dated_backup_does_not_displace_later_ones() {
         let known = [backup(9), backup(1)];
         let all = reconcile(&known, vec![backup(1), backup(9)]);
         assert_eq!(expired_backups(&all, Some(&policy(1, &[])), &[]), ["9-id"]);
     }
 
     #[test]
-    fn the_repository_says_what_exists_and_the_record_what_was_proven() {
+    fn reconciles_repository_listing_with_verification_record() {
         let proven = |number| Backup { proof: Some(proof(true)), ..backup(number) };
         let all = reconcile(&[proven(1), proven(3)], (2..=4).map(backup).collect());
         assert_eq!(all, [backup(2), proven(3), backup(4)]);

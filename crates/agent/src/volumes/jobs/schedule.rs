@@ -8,7 +8,7 @@ use holdfast_types::{DurationMs, Timestamp, manifest::BackupPolicy, volume::Volu
 use serde::{Deserialize, Serialize};
 
 /// The first scheduled backup follows this long after a volume was first used, or after its interval if that is shorter.
-const VOLUME_FIRST_BACKUP: DurationMs = DurationMs::from_secs(60);
+const VOLUME_FIRST_BACKUP_DELAY: DurationMs = DurationMs::from_secs(60);
 /// The wait for a job that is due.
 pub(super) const NOW: DurationMs = DurationMs::from_ms(0);
 
@@ -88,7 +88,7 @@ impl Schedule {
             return Some(wait);
         }
         let Some(newest) = report.backups.last() else {
-            return Some(remaining(used_since, VOLUME_FIRST_BACKUP.min(policy.every), now));
+            return Some(remaining(used_since, VOLUME_FIRST_BACKUP_DELAY.min(policy.every), now));
         };
         let has_moved = repository.is_some_and(|url| url != newest.repository);
         let last = self.backup.completed.filter(|_| !has_moved);
@@ -114,7 +114,7 @@ impl Schedule {
 
 /// What is left of a span that began at `since`. Nothing if the clock was set back by more than a correction.
 pub(super) fn remaining(since: Timestamp, span: DurationMs, now: Timestamp) -> DurationMs {
-    let was_set_back = since.since(now) > span.min(VOLUME_FIRST_BACKUP);
+    let was_set_back = since.since(now) > span.min(VOLUME_FIRST_BACKUP_DELAY);
     if was_set_back { NOW } else { since.plus(span).since(now) }
 }
 
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn missed_backups_are_made_once() {
+    fn missed_backups_coalesce_into_one() {
         let mut model = Model::new(HOUR, None);
         model.run(2);
         model.now += 100 * HOUR;
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_repeated_with_a_growing_wait() {
+    fn failures_are_retried_with_backoff() {
         let waits = |every| {
             let mut model = Model::new(every, None);
             let fail = |_| {
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_backup_is_not_verified_again_but_the_next_one_at_once() {
+    fn bad_backup_is_skipped_and_next_is_verified_immediately() {
         let mut model = Model::new(HOUR, Some(24 * HOUR));
         model.run(3);
         model.schedule.verified = model.report.backups.last().map(|newest| newest.id.clone());

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// How long a command before or after a snapshot may run.
-const SNAPSHOT_COMMAND: DurationMs = DurationMs::from_secs(60);
+const SNAPSHOT_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 
 /// What snapshots must remember.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -235,7 +235,7 @@ async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[Strin
     }
     let (runtime, pid_file) = containers.exec(writer, &volume.id.to_string(), words);
     let name = format!("the command `snapshot.{name}`");
-    let ended = exec::run_command(&name, runtime, &pid_file, SNAPSHOT_COMMAND).await;
+    let ended = exec::run_command(&name, runtime, &pid_file, SNAPSHOT_COMMAND_TIMEOUT).await;
     let _ = std::fs::remove_file(pid_file);
     ended.or_else(|error| if containers.has_processes(writer) { Err(error.into()) } else { Ok(()) })
 }
@@ -249,7 +249,7 @@ async fn run_owed(volume: &Arc<Volume>) {
             sleep(POLL).await;
         }
     };
-    let _ = timeout(SNAPSHOT_COMMAND.into(), ended).await;
+    let _ = timeout(SNAPSHOT_COMMAND_TIMEOUT.into(), ended).await;
     if let Err(error) = command(volume, writer, "after", &words).await {
         tracing::warn!(volume = %volume.id, %error, "after an interrupted snapshot");
     }
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_not_leaves_its_task_open_and_its_number_used() {
+    fn untaken_snapshot_leaves_task_open_and_number_used() {
         let record = recovered(Purpose::Task(7), &[1, 2]);
         assert!(record.report.results.is_empty());
         assert_eq!(record.jobs.snapshots, State { last: 3, ..State::default() });

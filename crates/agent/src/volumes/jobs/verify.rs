@@ -23,7 +23,7 @@ use std::{path::PathBuf, sync::Arc, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// How long the command that verifies a backup may run.
-const VERIFY_COMMAND: DurationMs = DurationMs::from_secs(3600);
+const VERIFY_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(3600);
 const NO_BACKUP: &str = "the volume has no backup; make one with `holdfast volumes backup NAME`";
 
 /// How far a verification got.
@@ -201,7 +201,7 @@ async fn run_command(
         image: image.map_err(|error| not_run(&error))?,
         secrets,
         data,
-        limit: VERIFY_COMMAND,
+        limit: VERIFY_COMMAND_TIMEOUT,
     };
     match (context.containers.run_one_off(one_off, cancel).await, missing) {
         (Err(OneOffError::Failed(why)), Some(missing)) => {

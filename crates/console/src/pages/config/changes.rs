@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_has_its_three_columns_and_what_changed_since() {
+    fn change_shows_three_way_diff_and_later_changes() {
         let row = |text: &str, from: &str| {
             json!({ "key": "motd", "kind": "string", "value": text, "from": from,
             "version": 1, "release": 1, "event": 5 })

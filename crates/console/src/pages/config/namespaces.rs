@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_has_its_review_rule_and_is_escaped() {
+    fn namespace_page_shows_review_rule_and_escapes() {
         let row = json!({ "id": holdfast_types::NamespaceId::from_u128(1), "path": "shop/prod", "description": "<b>",
             "settings": {}, "effective": { "direct": false, "approvals": 2 }, "release": 7, "values": 3, "bytes": 9,
             "open_changes": 1, "changed": 5 });
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn search_results_lead_to_their_namespace_and_to_the_next_page() {
+    fn search_results_link_to_namespace_and_next_page() {
         let row = json!({ "key": "db/pool", "kind": "string", "value": "<b>", "description": "<i>", "tags": ["size"],
             "from": "shop/prod", "version": 1, "release": 1, "event": 5 });
         let page =

@@ -199,7 +199,7 @@ mod tests {
     use crate::actions::tests::{action, form};
 
     #[test]
-    fn a_step_names_the_release_and_stage_that_the_page_shows() {
+    fn step_targets_displayed_release_and_stage() {
         let typed =
             form(&[("namespace", "shop/prod"), ("release", "5"), ("stage", "2"), ("why", "it fails")]);
         let (promote, abort) = (action("promote-release"), action("abort-release"));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_has_its_stage_and_its_clients() {
+    fn rollout_shows_stage_and_clients() {
         let by = json!({ "id": "tok_1", "name": "<ann>" });
         let stage = |percent: u8, clients: &[&str]| json!({ "clients": clients, "percent": percent });
         let answer = json!({ "stages": "10%:10m", "rollout": { "release": 5, "older": 4, "stage": 2,

@@ -150,7 +150,7 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
 async fn collect(page: &PageContext, path: &str) -> ApiResult<Found> {
     let about = page.get(&routes::NAMESPACE, &[path], "").await?;
     let (mut parents, mut next) = (Vec::<NamespaceRow>::new(), about.inherits.clone());
-    while let Some(path) = next.take().filter(|_| parents.len() < limits::CONFIG_CHAIN) {
+    while let Some(path) = next.take().filter(|_| parents.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX) {
         let row = page.get(&routes::NAMESPACE, &[path.as_str()], "").await?;
         next = row.inherits.clone();
         parents.push(row);
@@ -273,7 +273,7 @@ mod tests {
     use crate::actions::tests::{action, form};
 
     #[test]
-    fn empty_settings_are_inherited_in_the_call_and_in_the_command() {
+    fn empty_settings_inherit_in_api_call_and_command() {
         let typed = form(&[
             ("namespace", "shop/prod"),
             ("direct", "no"),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_has_the_namespace_that_sets_it() {
+    fn rule_shows_source_namespace() {
         let row = |path: &str, inherits: Option<&str>, settings: Value| -> NamespaceRow {
             let effective = json!({ "direct": false, "approvals": 2, "four_eyes": false, "entries": 5, "bytes": "1Mi",
                 "reviewers": { "people": ["ann"] }, "writers": { "roles": ["operator"], "people": ["bob"] } });

@@ -425,7 +425,7 @@ mod tests {
     use crate::actions::tests::{action, form};
 
     #[test]
-    fn a_form_is_an_edit_and_a_command() {
+    fn form_maps_to_edit_and_cli_command() {
         let typed =
             form(&[("namespace", "shop/prod"), ("key", "motd"), ("kind", "text"), ("value", "a\r\nb ")]);
         let write = action("write-value");
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_has_its_origin_and_the_difference_of_each_version() {
+    fn value_shows_origin_and_version_diffs() {
         let version = |number: u32| -> VersionRow {
             let row = json!({ "version": number, "release": number, "became": "set", "kind": "text", "bytes": 4,
                 "event": 5, "at": 1000, "by": { "id": "tok_1", "name": "<ann>" } });

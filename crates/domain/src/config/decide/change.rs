@@ -27,11 +27,11 @@ const CONFIG_OPEN_CHANGES: usize = 64;
 /// Comments on one change.
 const CONFIG_COMMENTS: u32 = 500;
 /// Times that one change can be edited.
-const CONFIG_STEPS: u32 = 500;
+const CONFIG_CHANGE_REVISIONS_MAX: u32 = 500;
 /// Approvals that a namespace can ask for.
 pub(super) const CONFIG_APPROVALS: u8 = 16;
 /// How far ahead a change can be scheduled.
-const CONFIG_AHEAD: DurationMs = DurationMs::from_secs(366 * 24 * 3600);
+const CONFIG_SCHEDULE_DELAY_MAX: DurationMs = DurationMs::from_secs(366 * 24 * 3600);
 
 /// Begins a change.
 pub(super) fn draft(
@@ -142,8 +142,16 @@ impl Case<'_> {
     ) -> Result<Decision, Rejection> {
         require_writer(self.state, &self.policy, self.at(), "edit changes", self.context)?;
         title.map_or(Ok(()), |title| check_text("the title of a change", title))?;
-        at_most("edits of one change", u64::from(self.change.steps) + 1, u64::from(CONFIG_STEPS))?;
-        at_most("keys that are taken out of one change", dropped.len() as u64, limits::CONFIG_EDITS as u64)?;
+        at_most(
+            "edits of one change",
+            u64::from(self.change.steps) + 1,
+            u64::from(CONFIG_CHANGE_REVISIONS_MAX),
+        )?;
+        at_most(
+            "keys that are taken out of one change",
+            dropped.len() as u64,
+            limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
+        )?;
         let edits = prepare_edits(self.state, (self.at(), self.namespace), edits)?;
         let stays = |key: &ConfigKey| !dropped.contains(key) && !edits.iter().any(|edit| edit.key == *key);
         let kept = || self.edits().into_iter().filter(|edit| stays(&edit.key));
@@ -151,7 +159,11 @@ impl Case<'_> {
             let what = format!("the key {unknown}");
             return Err(Rejection::Invalid { what, why: "is not in the change" });
         }
-        at_most("keys of one change", (kept().count() + edits.len()) as u64, limits::CONFIG_EDITS as u64)?;
+        at_most(
+            "keys of one change",
+            (kept().count() + edits.len()) as u64,
+            limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
+        )?;
         let bytes: u64 = kept().chain(&edits).map(Based::size).sum();
         at_most("bytes of the values of one change", bytes, limits::CONFIG_CHANGE_BYTES as u64)?;
         has_room(self.state, self.namespace, bytes.saturating_sub(self.change.bytes))?;
@@ -250,7 +262,7 @@ impl Case<'_> {
     }
 
     fn withdraw(&self, reason: &Arc<str>) -> Result<Decision, Rejection> {
-        check_length("the reason", reason, limits::CONFIG_COMMENT)?;
+        check_length("the reason", reason, limits::CONFIG_COMMENT_BYTES)?;
         let is_own = self.change.writers.contains(&self.by);
         if !is_own && require_reviewer(self.state, &self.policy, self.at(), "withdraw", self.context).is_err()
         {
@@ -273,7 +285,7 @@ impl Case<'_> {
         };
         self.may_publish(self.by)?;
         let now = self.context.now;
-        if at <= now || at > now.plus(CONFIG_AHEAD) {
+        if at <= now || at > now.plus(CONFIG_SCHEDULE_DELAY_MAX) {
             let why = "is not in the future, or more than a year ahead";
             return Err(Rejection::Invalid { what: format!("the time {at}"), why });
         }

@@ -25,12 +25,12 @@ use std::sync::Arc;
 
 /// The same over all parts of the values that one command validates. A step takes a few nanoseconds and blocks other
 /// decisions.
-pub const CONFIG_SCHEMA_WORK: u64 = 100_000_000;
+pub const CONFIG_SCHEMA_TOTAL_STEPS: u64 = 100_000_000;
 /// Bytes of schemas compiled for one command, on their first use by a server. Each byte takes a few hundred nanoseconds
 /// and blocks other decisions. One schema always fits; the next attempt compiles the rest.
-pub const CONFIG_SCHEMAS_READ: u64 = super::CONFIG_SCHEMA as u64;
+pub const CONFIG_SCHEMA_COMPILE_BYTES: u64 = super::CONFIG_SCHEMA_BYTES as u64;
 /// Required values that one command checks, when it sets a schema or removes something inherited.
-pub const CONFIG_REQUIRED: u64 = 50_000;
+pub const CONFIG_REQUIRED_CHECKS_MAX: u64 = 50_000;
 
 /// Decides a command about configuration.
 pub(crate) fn decide(
@@ -40,8 +40,8 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers } => {
-            let says = (description, settings, writers.as_ref());
-            namespace::create(state, *org, path, *inherits, says, context)
+            let attributes = (description, settings, writers.as_ref());
+            namespace::create(state, *org, path, *inherits, attributes, context)
         }
         ConfigCommand::SetNamespace { namespace, change } => namespace::set(state, *namespace, change),
         ConfigCommand::DeleteNamespace { namespace, shown, confirmed } => {
@@ -86,13 +86,13 @@ fn reveal(
     (from, version): (NamespaceId, u32),
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let asked = find_namespace(state, namespace)?;
+    let requested = find_namespace(state, namespace)?;
     let is_secret = |entry: &Entry| entry.value().is_some_and(|value| value.kind == ValueKind::Secret);
     let found = state.config.effective(from, key);
     if !found.is_some_and(|(id, entry)| id == from && is_secret(entry) && version <= entry.version) {
-        return Err(missing(format!("secret {key} of {}", asked.path)));
+        return Err(missing(format!("secret {key} of {}", requested.path)));
     }
-    let (by, summary) = (author_of(state, context.actor), format!("revealed {key} of {}", asked.path));
+    let (by, summary) = (author_of(state, context.actor), format!("revealed {key} of {}", requested.path));
     Ok(one_event(ConfigEvent::Revealed { namespace: from, by, key: key.clone(), version }, summary))
 }
 
@@ -152,5 +152,5 @@ fn check_text(what: &str, text: &str) -> Result<(), Rejection> {
     if text.trim().is_empty() {
         return Err(Rejection::Invalid { what: what.to_owned(), why: "is empty" });
     }
-    check_length(what, text, limits::CONFIG_COMMENT)
+    check_length(what, text, limits::CONFIG_COMMENT_BYTES)
 }

@@ -41,7 +41,11 @@ pub(super) fn create(
         Inherits::From(id) => Some(parent(state, org, id)?),
     };
     let depth = parent.map_or(0, |parent| state.config.chain(parent).count());
-    at_most("namespaces that inherit one from another", depth as u64 + 1, limits::CONFIG_CHAIN as u64)?;
+    at_most(
+        "namespaces that inherit one from another",
+        depth as u64 + 1,
+        limits::CONFIG_INHERITANCE_DEPTH_MAX as u64,
+    )?;
     let has = state.config.usage.get(&org).map_or(0, |usage| usage.namespaces);
     at_most("namespaces of an org", u64::from(has) + 1, CONFIG_NAMESPACES as u64)?;
     check_length("a description", description, limits::CONFIG_DESCRIPTION)?;
@@ -71,8 +75,13 @@ pub(super) fn set(
     };
     if let Some(parent) = parent.filter(|_| parent != found.parent) {
         check_no_cycle(state, namespace, parent)?;
-        let depth = state.config.chain(parent).count() + height(state, namespace, limits::CONFIG_CHAIN);
-        at_most("namespaces that inherit one from another", depth as u64, limits::CONFIG_CHAIN as u64)?;
+        let depth = state.config.chain(parent).count()
+            + height(state, namespace, limits::CONFIG_INHERITANCE_DEPTH_MAX);
+        at_most(
+            "namespaces that inherit one from another",
+            depth as u64,
+            limits::CONFIG_INHERITANCE_DEPTH_MAX as u64,
+        )?;
     }
     if parent != found.parent {
         let mut after = state.config.clone();

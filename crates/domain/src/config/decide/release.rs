@@ -26,7 +26,7 @@ pub(super) fn write(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let found = find_namespace(state, namespace)?;
-    check_length("a note", note, limits::CONFIG_COMMENT)?;
+    check_length("a note", note, limits::CONFIG_COMMENT_BYTES)?;
     let policy = state.config.policy(namespace);
     require_writer(state, &policy, namespace, "write values", context)?;
     if !policy.direct {
@@ -62,7 +62,7 @@ pub(super) fn prepare_edits(
     (namespace, found): (NamespaceId, &Namespace),
     edits: &[Edit],
 ) -> Result<Vec<Based>, Rejection> {
-    at_most("keys of one change", edits.len() as u64, limits::CONFIG_EDITS as u64)?;
+    at_most("keys of one change", edits.len() as u64, limits::CONFIG_KEYS_PER_WRITE_MAX as u64)?;
     let mut seen = BTreeSet::new();
     let mut mismatches = Vec::new();
     let mut based = Vec::with_capacity(edits.len());
@@ -96,7 +96,11 @@ pub(super) fn check_versions(
     versions: &[(ConfigKey, u32)],
 ) -> Result<(), Rejection> {
     let found = find_namespace(state, namespace)?;
-    at_most("keys that are compared at once", versions.len() as u64, limits::CONFIG_EDITS as u64)?;
+    at_most(
+        "keys that are compared at once",
+        versions.len() as u64,
+        limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
+    )?;
     let others = versions.iter().filter_map(|(key, wanted)| other_than(found, key, *wanted));
     let mismatches: Vec<Mismatch> = others.collect();
     if mismatches.is_empty() { Ok(()) } else { Err(ConfigRefusal::Versions(mismatches).into()) }
@@ -203,7 +207,11 @@ fn fits(
     if values > found.values {
         at_most(format!("values of {}", found.path), u64::from(values), u64::from(policy.entries))?;
     }
-    at_most(format!("keys that {} ever had", found.path), keys as u64, limits::CONFIG_KEYS as u64)?;
+    at_most(
+        format!("keys that {} ever had", found.path),
+        keys as u64,
+        limits::CONFIG_LIFETIME_KEYS_MAX as u64,
+    )?;
     if bytes > found.bytes {
         at_most(format!("bytes of values of {}", found.path), bytes, policy.bytes)?;
         let proposed = own.and_then(|id| state.config.changes.get(&id)).map_or(0, |change| change.bytes);

@@ -89,7 +89,7 @@ pub(super) fn step(
             Ok(one_event(goes_on, format!("resumed release {release} of {path}")))
         }
         RolloutStep::Abort { why } => {
-            check_length("the reason", why, limits::CONFIG_COMMENT)?;
+            check_length("the reason", why, limits::CONFIG_COMMENT_BYTES)?;
             Ok(abort(state, namespace, (found, rollout), why, (by, context.now)))
         }
     }

@@ -1,6 +1,6 @@
 //! Setting schemas, and validating values against them.
 
-use super::{CONFIG_REQUIRED, CONFIG_SCHEMA_WORK, CONFIG_SCHEMAS_READ};
+use super::{CONFIG_REQUIRED_CHECKS_MAX, CONFIG_SCHEMA_COMPILE_BYTES, CONFIG_SCHEMA_TOTAL_STEPS};
 use super::{find_namespace, one_event, release::has_room};
 use crate::{
     config::{Based, ConfigEvent, ConfigRefusal, Put, Schema, Value},
@@ -104,7 +104,7 @@ fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Br
         let inherited = (id == namespace).then(|| config.inherited(id)).into_iter().flatten();
         for (key, value) in found.held().chain(inherited.map(|(_, key, value)| (key, value))) {
             work += schema.work(key, value);
-            let takes_long = work > CONFIG_SCHEMA_WORK;
+            let takes_long = work > CONFIG_SCHEMA_TOTAL_STEPS;
             if takes_long || left == 0 || broken.len() >= CONFIG_VIOLATIONS {
                 return and_more(broken, if takes_long { " because it would take too long" } else { "" });
             }
@@ -113,7 +113,7 @@ fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Br
             broken.extend(violation.map(|violation| Broken { place: place(key), why: violation.why }));
         }
         looked += schema.required().len() as u64;
-        if looked > CONFIG_REQUIRED {
+        if looked > CONFIG_REQUIRED_CHECKS_MAX {
             return and_more(broken, "");
         }
         let missing = schema.required().iter().filter(|key| !config.is_there_for_all(id, key));
@@ -225,7 +225,7 @@ fn check_required(
     namespace: NamespaceId,
     gone: Option<&[&ConfigKey]>,
 ) -> Result<(), Rejection> {
-    let (mut asked, mut looked) = (Vec::new(), 0);
+    let (mut checks, mut looked) = (Vec::new(), 0);
     for (id, path, schema) in concerned(after, namespace) {
         let required = schema.required();
         let keys: Vec<&ConfigKey> = match gone {
@@ -234,10 +234,10 @@ fn check_required(
         };
         looked += keys.len() as u64;
         let what = "values that schemas require there and below; take away fewer at once, or move less";
-        at_most(what, looked, CONFIG_REQUIRED)?;
-        asked.push((id, path, keys));
+        at_most(what, looked, CONFIG_REQUIRED_CHECKS_MAX)?;
+        checks.push((id, path, keys));
     }
-    for (id, path, keys) in asked {
+    for (id, path, keys) in checks {
         let is_lost =
             |key: &&ConfigKey| state.config.is_there_for_all(id, key) && !after.is_there_for_all(id, key);
         if let Some(key) = keys.into_iter().find(is_lost) {
@@ -256,7 +256,7 @@ impl Steps {
         self.0 = self.0.saturating_add(more);
         let what = "steps of schemas and their patterns over these values, there and below; \
                     write fewer or shorter ones at once, or move less";
-        at_most(what, self.0, CONFIG_SCHEMA_WORK)
+        at_most(what, self.0, CONFIG_SCHEMA_TOTAL_STEPS)
     }
 }
 
@@ -274,7 +274,7 @@ fn fits(
         let mut violations = Vec::new();
         for (key, value) in shown.iter().copied().filter(|(key, _)| is_read(key)) {
             unread += schema.unread();
-            if unread > CONFIG_SCHEMAS_READ {
+            if unread > CONFIG_SCHEMA_COMPILE_BYTES {
                 return Err(ConfigRefusal::Unread.into());
             }
             steps.take(schema.work(key, value))?;

@@ -5,7 +5,7 @@
 //! - the versions of a key are 1, 2, 3, …, a deletion is one too, and none is ever used twice; so are
 //!   the releases of a namespace.
 //! - inheritance has no circle and is bounded: `parent` leads to a namespace without one in less than
-//!   [`limits::CONFIG_CHAIN`] steps.
+//!   [`limits::CONFIG_INHERITANCE_DEPTH_MAX`] steps.
 
 mod change;
 mod reads;
@@ -196,7 +196,7 @@ impl Config {
     pub fn chain(&self, id: NamespaceId) -> impl Iterator<Item = (NamespaceId, &Arc<Namespace>)> {
         let found = |id: NamespaceId| self.namespaces.get(&id).map(|namespace| (id, namespace));
         std::iter::successors(found(id), move |(_, namespace)| namespace.parent.and_then(found))
-            .take(limits::CONFIG_CHAIN)
+            .take(limits::CONFIG_INHERITANCE_DEPTH_MAX)
     }
 
     /// The effective settings of a namespace, each from the nearest one that sets it.

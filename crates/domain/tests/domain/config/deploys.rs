@@ -1,7 +1,7 @@
 //! Configuration that manifests name: there before a deploy, and read by the nodes that run it only.
 
 use super::Desk;
-use crate::world::manifest;
+use crate::sim_cluster::manifest;
 use holdfast_domain::{
     Content, Rejection,
     config::{ConfigCommand, Settings},
@@ -16,26 +16,26 @@ fn named(paths: &[&str]) -> Manifest {
 }
 
 #[test]
-fn a_deploy_whose_namespace_does_not_exist_is_refused_with_its_place() {
+fn rejects_deploy_with_missing_namespace_and_names_path() {
     let mut desk = Desk::new();
     desk.namespace("shop", Settings::default());
-    let refused = desk.world.apply(named(&["shop", "shop/prod"])).expect_err("one is missing");
+    let refused = desk.sim.apply(named(&["shop", "shop/prod"])).expect_err("one is missing");
     let text = refused.to_string();
     assert!(matches!(refused, Rejection::Manifest(_)), "{refused:?}");
     assert!(text.starts_with("config.namespaces[1]: there is no namespace shop/prod"), "{text}");
     desk.namespace("shop/prod", Settings::default());
-    desk.world.apply(named(&["shop", "shop/prod"])).expect("both are there");
-    let twice = desk.world.apply(named(&["shop", "shop"])).expect_err("twice");
+    desk.sim.apply(named(&["shop", "shop/prod"])).expect("both are there");
+    let twice = desk.sim.apply(named(&["shop", "shop"])).expect_err("twice");
     assert!(twice.to_string().contains("each once"), "{twice}");
 }
 
 #[test]
-fn a_namespace_stays_for_as_long_as_an_app_has_it() {
+fn namespace_in_use_by_app_cannot_be_deleted() {
     let mut desk = Desk::new();
     let [used, other] = ["used", "other"].map(|path| desk.namespace(path, Settings::default()));
-    desk.world.apply(named(&["used"])).expect("applied");
+    desk.sim.apply(named(&["used"])).expect("applied");
     let mut delete = |namespace| {
-        let shown = Content::of_namespace(&desk.world.state, namespace);
+        let shown = Content::of_namespace(&desk.sim.state, namespace);
         desk.says(desk.ann, ConfigCommand::DeleteNamespace { namespace, shown, confirmed: None })
     };
     let refused = delete(used).expect_err("an app has it").to_string();
@@ -44,17 +44,17 @@ fn a_namespace_stays_for_as_long_as_an_app_has_it() {
 }
 
 #[test]
-fn a_node_reads_what_its_plan_names_and_nothing_else() {
+fn node_reads_only_namespaces_in_its_plan() {
     let mut desk = Desk::new();
     for path in ["shop", "shop/prod", "other"] {
         desk.namespace(path, Settings::default());
     }
     let [one, two] =
-        ["one", "two"].map(|node| desk.world.node(node, &[NodeRole::Agent], ByteSize::from_mib(1024)));
-    desk.world.lease_all();
-    desk.world.apply(named(&["shop/prod"])).expect("applied");
-    while desk.world.plan() > 0 {}
-    let (state, org) = (&desk.world.state, desk.world.org);
+        ["one", "two"].map(|node| desk.sim.node(node, &[NodeRole::Agent], ByteSize::from_mib(1024)));
+    desk.sim.lease_all();
+    desk.sim.apply(named(&["shop/prod"])).expect("applied");
+    while desk.sim.plan() > 0 {}
+    let (state, org) = (&desk.sim.state, desk.sim.org);
     let plans = [one, two].map(|node| node_plans::node_plan(state, "test", node).expect("a plan"));
     let (with, without) = if plans[0].instances.is_empty() { (two, one) } else { (one, two) };
     let [there, above, other]: [NamespacePath; 3] =

@@ -3,12 +3,12 @@
 mod deploys;
 mod properties;
 mod reviews;
+mod rollouts;
 mod schemas;
-mod staged;
 mod values;
-mod writers;
+mod write_permissions;
 
-use crate::world::{World, name};
+use crate::sim_cluster::{SimCluster, name};
 use holdfast_domain::{
     Actor, Command, Confirmation, Confirmed, Event, Handled, Rejection, Role, UserCommand,
     config::{
@@ -44,7 +44,7 @@ pub fn confirmed(reason: &str) -> Confirmed {
 
 /// A world with people who write and review.
 pub struct Desk {
-    pub world: World,
+    pub sim: SimCluster,
     pub ann: PersonId,
     pub bob: PersonId,
     pub cid: PersonId,
@@ -53,26 +53,22 @@ pub struct Desk {
 impl Desk {
     /// Ann and Bob are operators, Cid is a developer.
     pub fn new() -> Self {
-        let mut world = World::new();
+        let mut sim = SimCluster::new();
         let mut add = |called: &str, role| {
-            let command = Command::User(UserCommand::Add {
-                org: world.org,
-                name: name(called),
-                role,
-                hash: "h".into(),
-            });
-            match world.ok(command)[0] {
+            let command =
+                Command::User(UserCommand::Add { org: sim.org, name: name(called), role, hash: "h".into() });
+            match sim.ok(command)[0] {
                 Event::PersonAdded { person, .. } => person,
                 ref other => panic!("{other:?}"),
             }
         };
         let [ann, bob, cid] = [("ann", Role::Operator), ("bob", Role::Operator), ("cid", Role::Developer)]
             .map(|(n, r)| add(n, r));
-        Self { world, ann, bob, cid }
+        Self { sim, ann, bob, cid }
     }
 
     pub fn says(&mut self, by: PersonId, command: ConfigCommand) -> Result<Vec<Event>, Rejection> {
-        match self.world.submit_as(Actor::Person(by), &Command::Config(command), None, None) {
+        match self.sim.submit_as(Actor::Person(by), &Command::Config(command), None, None) {
             Handled::Decided { events, outcome } => outcome.map(|_| events),
             Handled::Rejected(rejection) => Err(rejection),
             Handled::Repeated(_) => unreachable!("no request was given"),
@@ -90,7 +86,7 @@ impl Desk {
         settings: Settings,
     ) -> Result<NamespaceId, Rejection> {
         let command = ConfigCommand::CreateNamespace {
-            org: self.world.org,
+            org: self.sim.org,
             path: path.parse().expect("a path"),
             inherits,
             description: "".into(),
@@ -111,7 +107,7 @@ impl Desk {
     }
 
     pub fn change_namespace(&mut self, namespace: NamespaceId, change: NamespaceChange) {
-        self.world.ok(Command::Config(ConfigCommand::SetNamespace { namespace, change }));
+        self.sim.ok(Command::Config(ConfigCommand::SetNamespace { namespace, change }));
     }
 
     pub fn write(&mut self, namespace: NamespaceId, edits: &[Edit]) -> Result<Vec<Event>, Rejection> {
@@ -137,7 +133,7 @@ impl Desk {
     }
 
     pub fn change(&self, id: ChangeId) -> &Change {
-        &self.world.state.config.changes[&id]
+        &self.sim.state.config.changes[&id]
     }
 
     /// Approves what is there.
@@ -152,13 +148,13 @@ impl Desk {
     }
 
     pub fn read_as(&self, reader: Reader<'_>, namespace: NamespaceId, at: &str) -> Option<String> {
-        let (_, entry) = self.world.state.config.seen(namespace, reader).effective(&key(at))?;
+        let (_, entry) = self.sim.state.config.seen(namespace, reader).effective(&key(at))?;
         let bytes = entry.value()?.bytes.as_bytes();
         Some(String::from_utf8_lossy(bytes).into_owned())
     }
 
     pub fn version(&self, namespace: NamespaceId, at: &str) -> u32 {
-        self.world.state.config.namespaces[&namespace].entries.get(&key(at)).map_or(0, |entry| entry.version)
+        self.sim.state.config.namespaces[&namespace].entries.get(&key(at)).map_or(0, |entry| entry.version)
     }
 }
 

@@ -2,7 +2,7 @@
 //! only content approved as it stands is published, except by a recorded break-glass.
 
 use super::{Desk, confirmed, key, set, value};
-use crate::world::name;
+use crate::sim_cluster::name;
 use holdfast_domain::{
     Command, Content as Shown, Event, Role, State, UserCommand, codec,
     config::{
@@ -191,25 +191,25 @@ impl Oracle {
         let Event::Config(event) = event else { return };
         match event {
             ConfigEvent::Drafted { change, by, edits, .. } => {
-                let told = self.changes.entry(*change).or_default();
-                told.writers.insert(*by);
-                told.content.extend(edits.iter().map(|edit| (edit.key.clone(), edit.clone())));
+                let record = self.changes.entry(*change).or_default();
+                record.writers.insert(*by);
+                record.content.extend(edits.iter().map(|edit| (edit.key.clone(), edit.clone())));
             }
             ConfigEvent::Edited { change, by, edits, dropped, rebased, .. } => {
-                let told = self.changes.get_mut(change).expect("drafted before");
-                told.writers.insert(*by);
-                dropped.iter().for_each(|key| drop(told.content.remove(key)));
-                told.content.extend(edits.iter().map(|edit| (edit.key.clone(), edit.clone())));
+                let record = self.changes.get_mut(change).expect("drafted before");
+                record.writers.insert(*by);
+                dropped.iter().for_each(|key| drop(record.content.remove(key)));
+                record.content.extend(edits.iter().map(|edit| (edit.key.clone(), edit.clone())));
                 for (key, base) in rebased {
-                    told.content.get_mut(key).expect("it is there").base = *base;
+                    record.content.get_mut(key).expect("it is there").base = *base;
                 }
             }
             ConfigEvent::Approved { change, by, .. } => {
-                let told = self.changes.get_mut(change).expect("drafted before");
-                assert!(!self.rules.four_eyes || !told.writers.contains(by), "four eyes");
+                let record = self.changes.get_mut(change).expect("drafted before");
+                assert!(!self.rules.four_eyes || !record.writers.contains(by), "four eyes");
                 assert!(matches!(by, Who::Person(id) if reviewers.contains(id)), "only reviewers");
-                let content = told.content.clone();
-                told.approvals.push((*by, content));
+                let content = record.content.clone();
+                record.approvals.push((*by, content));
             }
             ConfigEvent::Rejected { change, .. } => {
                 self.changes.get_mut(change).expect("drafted before").approvals.clear();
@@ -217,24 +217,24 @@ impl Oracle {
             ConfigEvent::Written { edits, .. } => edits.iter().for_each(|edit| self.publish(edit)),
             ConfigEvent::Published { change, break_glass: Some(confirmed), .. } => {
                 assert!(!confirmed.reason.is_empty(), "it says why");
-                let told = self.changes.remove(change).expect("drafted before");
+                let record = self.changes.remove(change).expect("drafted before");
                 self.unreviewed += 1;
-                told.content.values().for_each(|edit| self.publish(edit));
+                record.content.values().for_each(|edit| self.publish(edit));
             }
             ConfigEvent::Published { change, by, break_glass: None, .. } => {
                 let is_reviewer = |by: &Who| matches!(by, Who::Person(id) if reviewers.contains(id));
                 assert!(is_reviewer(by), "only reviewers publish, also when it was scheduled");
-                let told = self.changes.remove(change).expect("drafted before");
+                let record = self.changes.remove(change).expect("drafted before");
                 let counts =
-                    |by: &Who| is_reviewer(by) && (!self.rules.four_eyes || !told.writers.contains(by));
-                let yes: BTreeSet<Who> = (told.approvals.iter())
-                    .filter(|(by, content)| *content == told.content && counts(by))
+                    |by: &Who| is_reviewer(by) && (!self.rules.four_eyes || !record.writers.contains(by));
+                let yes: BTreeSet<Who> = (record.approvals.iter())
+                    .filter(|(by, content)| *content == record.content && counts(by))
                     .map(|(by, _)| *by)
                     .collect();
                 let needed = usize::from(self.rules.approvals.max(u8::from(self.rules.four_eyes)));
                 assert!(yes.len() >= needed, "published without approval as it stands");
                 self.reviewed += 1;
-                told.content.values().for_each(|edit| self.publish(edit));
+                record.content.values().for_each(|edit| self.publish(edit));
             }
             _ => {}
         }
@@ -279,11 +279,11 @@ impl Run {
         let mut desk = Desk::new();
         let cid =
             Command::User(UserCommand::Set { person: desk.cid, role: Some(Role::Operator), hash: None });
-        desk.world.ok(cid);
+        desk.sim.ok(cid);
         let above = desk.namespace("all", Settings::default());
         let shop = desk.namespace("all/shop", Settings::default());
         let people = [desk.ann, desk.bob, desk.cid];
-        let (oracle, heard, seen) = (Oracle::default(), desk.world.log.len(), BTreeMap::new());
+        let (oracle, heard, seen) = (Oracle::default(), desk.sim.log.len(), BTreeMap::new());
         let mut run = Self { mistake: None, heard, desk, above, shop, people, oracle, seen };
         run.rule(Rules { approvals: 1, four_eyes: true, ..Rules::default() });
         run
@@ -294,7 +294,7 @@ impl Run {
     }
 
     fn step(&mut self, who: u8, nth: u8, step: ChangeStep) {
-        let found = self.desk.world.state.config.changes.keys().nth(usize::from(nth)).copied();
+        let found = self.desk.sim.state.config.changes.keys().nth(usize::from(nth)).copied();
         if let Some(change) = found {
             // It may be refused.
             let _ = self.desk.step(self.who(who), change, step);
@@ -302,7 +302,7 @@ impl Run {
     }
 
     fn nth(&self, nth: u8) -> Option<(ChangeId, (u32, [u8; 32]))> {
-        let (id, change) = self.desk.world.state.config.changes.iter().nth(usize::from(nth))?;
+        let (id, change) = self.desk.sim.state.config.changes.iter().nth(usize::from(nth))?;
         Some((*id, (change.revision, change.hash)))
     }
 
@@ -323,7 +323,7 @@ impl Run {
     }
 
     fn act(&mut self, act: Act) {
-        let before = self.mistake.map(|mistake| (mistake, self.desk.world.state.clone()));
+        let before = self.mistake.map(|mistake| (mistake, self.desk.sim.state.clone()));
         self.does(act);
         if let Some((mistake, before)) = before {
             self.err(mistake, &before);
@@ -332,7 +332,7 @@ impl Run {
 
     /// Makes of the state what it would be with this mistake.
     fn err(&mut self, mistake: Mistake, before: &State) {
-        let config = &mut self.desk.world.state.config;
+        let config = &mut self.desk.sim.state.config;
         let shop = config.namespaces[&self.shop].clone();
         for (id, old) in &before.config.changes {
             let Some(change) = config.changes.get_mut(id).map(Arc::make_mut) else { continue };
@@ -377,7 +377,7 @@ impl Run {
                 self.act(Act::Publish { who: 0, nth });
             }
             Act::Look { nth } => {
-                let state = &self.desk.world.state;
+                let state = &self.desk.sim.state;
                 let found = self.nth(nth).map(|(id, seen)| (id, (seen, Shown::of_change(state, id))));
                 self.seen.extend(found);
             }
@@ -399,7 +399,7 @@ impl Run {
             }
             Act::Withdraw { who, nth } => self.step(who, nth, ChangeStep::Withdraw { reason: "".into() }),
             Act::Schedule { who, nth, seconds } => {
-                let at = Some(self.desk.world.now.plus(DurationMs::from_secs(seconds.into())));
+                let at = Some(self.desk.sim.now.plus(DurationMs::from_secs(seconds.into())));
                 self.step(who, nth, ChangeStep::Schedule { at });
             }
             Act::Publish { who, nth } => self.step(who, nth, ChangeStep::Publish),
@@ -415,7 +415,7 @@ impl Run {
             Act::Demote { who, back } => {
                 let role = Some(if back { Role::Operator } else { Role::Viewer });
                 let command = UserCommand::Set { person: self.who(who), role, hash: None };
-                self.desk.world.ok(Command::User(command));
+                self.desk.sim.ok(Command::User(command));
             }
             Act::Replace { who } => self.replace(who),
             Act::BreakGlass { who, nth, seen } => self.break_glass(who, nth, seen),
@@ -436,15 +436,15 @@ impl Run {
     fn break_glass(&mut self, who: u8, nth: u8, seen: bool) {
         let Some((id, _)) = self.nth(nth) else { return };
         let before = self.seen.get(&id).filter(|_| seen).map(|(_, shown)| shown.clone());
-        let shown = before.unwrap_or_else(|| Shown::of_change(&self.desk.world.state, id));
+        let shown = before.unwrap_or_else(|| Shown::of_change(&self.desk.sim.state, id));
         self.step(who, nth, ChangeStep::BreakGlass { shown, confirmed: confirmed("fire") });
     }
 
     fn replace(&mut self, who: u8) {
-        self.desk.world.ok(Command::User(UserCommand::Remove { person: self.who(who) }));
-        let called = name(&format!("p{}", self.desk.world.log.len()));
-        let (org, role, hash) = (self.desk.world.org, Role::Operator, "h".to_owned());
-        let events = self.desk.world.ok(Command::User(UserCommand::Add { org, name: called, role, hash }));
+        self.desk.sim.ok(Command::User(UserCommand::Remove { person: self.who(who) }));
+        let called = name(&format!("p{}", self.desk.sim.log.len()));
+        let (org, role, hash) = (self.desk.sim.org, Role::Operator, "h".to_owned());
+        let events = self.desk.sim.ok(Command::User(UserCommand::Add { org, name: called, role, hash }));
         let Event::PersonAdded { person, .. } = events[0] else { panic!("{events:?}") };
         self.people[usize::from(who)] = person;
         // Names in the rules resolve to the current users.
@@ -453,32 +453,32 @@ impl Run {
 
     /// Time passes, and what has come due is published as the platform does it.
     fn wait(&mut self, seconds: u8) {
-        self.desk.world.wait(DurationMs::from_secs(seconds.into()));
-        for step in plan::publishing(&self.desk.world.state, self.desk.world.now) {
-            self.desk.world.ok(step.command);
+        self.desk.sim.wait(DurationMs::from_secs(seconds.into()));
+        for step in plan::publishing(&self.desk.sim.state, self.desk.sim.now) {
+            self.desk.sim.ok(step.command);
             self.hear();
         }
-        let left = plan::publishing(&self.desk.world.state, self.desk.world.now);
+        let left = plan::publishing(&self.desk.sim.state, self.desk.sim.now);
         assert!(left.is_empty(), "published or suspended, and nothing is asked for twice: {left:?}");
     }
 
     fn hear(&mut self) {
-        let (state, rules) = (&self.desk.world.state, &self.oracle.rules);
+        let (state, rules) = (&self.desk.sim.state, &self.oracle.rules);
         let is_reviewer = |id: &PersonId| match (rules.named, self.people.iter().position(|own| own == id)) {
             (_, None) => false,
             (Some(mask), Some(nth)) => mask & (1 << nth) != 0,
             (None, Some(_)) => state.people[id].role == Role::Operator,
         };
         let reviewers: BTreeSet<PersonId> = self.people.iter().copied().filter(is_reviewer).collect();
-        for envelope in &self.desk.world.log[self.heard..] {
+        for envelope in &self.desk.sim.log[self.heard..] {
             self.oracle.hear(&envelope.event, &reviewers);
         }
-        self.heard = self.desk.world.log.len();
+        self.heard = self.desk.sim.log.len();
     }
 
     /// What the state and the oracle and the views must agree on.
     fn check(&self) {
-        let (state, config) = (&self.desk.world.state, &self.desk.world.state.config);
+        let (state, config) = (&self.desk.sim.state, &self.desk.sim.state.config);
         let shop = &config.namespaces[&self.shop];
         let versions: BTreeMap<ConfigKey, u32> =
             shop.entries.iter().map(|(key, entry)| (key.clone(), entry.version)).collect();
@@ -487,11 +487,11 @@ impl Run {
             shop.entries.values().filter_map(|entry| entry.value()).map(|value| value.size()).sum();
         let proposed: u64 = config.changes.values().map(|change| change.bytes).sum();
         assert_eq!(shop.bytes, bytes);
-        assert_eq!(config.usage[&self.desk.world.org].bytes, bytes + proposed);
+        assert_eq!(config.usage[&self.desk.sim.org].bytes, bytes + proposed);
         let touched: usize = config.changes.values().map(|change| change.edits.len()).sum();
         assert_eq!((config.touched.len(), config.open.len()), (touched, config.changes.len()));
         for (id, change) in &config.changes {
-            let row = &self.desk.world.views.config().changes[id];
+            let row = &self.desk.sim.views.config().changes[id];
             assert_eq!(
                 (row.stage, row.revision, row.edits.len()),
                 (change.stage, change.revision, change.edits.len())
@@ -499,18 +499,18 @@ impl Run {
             assert!(change.stage != Stage::Draft || change.approvals.is_empty());
             assert_eq!((row.hash, row.approvals as usize), (change.hash, change.approvals.len()));
         }
-        let unreviewed = self.desk.world.views.config().unreviewed;
+        let unreviewed = self.desk.sim.views.config().unreviewed;
         assert_eq!(unreviewed.count as usize, self.oracle.unreviewed);
         let mut again = State::default();
         let mut views = Views::new();
-        for envelope in &self.desk.world.log {
+        for envelope in &self.desk.sim.log {
             let stored = codec::encode(envelope);
             let read = codec::decode(envelope.id, envelope.epoch, &stored).expect("it was written");
             again.apply(&read);
             views.apply(&read);
         }
         assert_eq!(again, *state);
-        assert_eq!(views.fingerprint("config"), self.desk.world.views.fingerprint("config"));
+        assert_eq!(views.fingerprint("config"), self.desk.sim.views.fingerprint("config"));
         let snapshot = postcard::to_allocvec(state).expect("a snapshot");
         assert_eq!(postcard::from_bytes::<State>(&snapshot).expect("the same"), *state);
     }
@@ -520,7 +520,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
-    fn nothing_is_published_that_was_not_approved_as_it_stands(acts in prop::collection::vec(act(), 1..60)) {
+    fn publishes_only_approved_revisions(acts in prop::collection::vec(act(), 1..60)) {
         let mut run = Run::new();
         acts.into_iter().for_each(|act| run.act(act));
         run.check();
@@ -543,7 +543,7 @@ fn published(runs: usize, mistake: Option<Mistake>) -> (usize, usize) {
 
 /// The property means something only if a good part of what it tries is published.
 #[test]
-fn the_acts_of_the_property_lead_to_releases() {
+fn generated_actions_produce_releases() {
     let (reviewed, unreviewed) = published(48, None);
     assert!(reviewed > 24, "only {reviewed} changes were published");
     assert!(unreviewed > 8, "only {unreviewed} were published by break-glass");
@@ -551,18 +551,18 @@ fn the_acts_of_the_property_lead_to_releases() {
 
 #[test]
 #[should_panic(expected = "published without approval as it stands")]
-fn approvals_that_outlive_an_edit_are_noticed() {
+fn detects_approvals_kept_after_edit() {
     published(200, Some(Mistake::ApprovalsKept));
 }
 
 #[test]
 #[should_panic(expected = "it rests on what was there")]
-fn bases_that_follow_a_release_are_noticed() {
+fn detects_base_following_release() {
     published(200, Some(Mistake::BasesFollow));
 }
 
 #[test]
 #[should_panic(expected = "four eyes")]
-fn an_editor_who_approves_is_noticed() {
+fn detects_self_approval_by_editor() {
     published(200, Some(Mistake::WritersForgotten));
 }

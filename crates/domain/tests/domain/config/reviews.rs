@@ -27,7 +27,7 @@ fn approved(desk: &mut Desk, namespace: NamespaceId, edits: &[Edit]) -> ChangeId
 }
 
 #[test]
-fn a_change_is_drafted_submitted_approved_and_published_as_one_release() {
+fn reviewed_change_is_published_as_one_release() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (bob, cid) = (desk.bob, desk.cid);
@@ -43,31 +43,31 @@ fn a_change_is_drafted_submitted_approved_and_published_as_one_release() {
     let events = desk.step(bob, change, ChangeStep::Publish).expect("published");
     assert_eq!(kinds(&events), ["change.published"]);
     assert_eq!((desk.read(shop, "a"), desk.version(shop, "b")), (Some("1".into()), 1));
-    let row = desk.world.views.config().changes[&change].clone();
+    let row = desk.sim.views.config().changes[&change].clone();
     assert_eq!((row.stage, row.release, row.steps.len()), (Stage::Published, Some(1), 5));
     assert_eq!(row.edits[&key("a")].held, row.drafted.event, "the value stands where it was drafted");
     assert!(matches!(desk.step(cid, change, ChangeStep::Submit), Err(Rejection::NotFound { .. })));
 }
 
 fn token(desk: &mut Desk, nth: u8, holder: Holder) -> TokenId {
-    let token = NewToken { name: crate::world::name("t"), hash: [nth; 32], expires: None };
+    let token = NewToken { name: crate::sim_cluster::name("t"), hash: [nth; 32], expires: None };
     let command =
-        Command::Token(TokenCommand::Issue { org: desk.world.org, role: Role::Operator, holder, token });
-    match desk.world.ok(command)[0] {
+        Command::Token(TokenCommand::Issue { org: desk.sim.org, role: Role::Operator, holder, token });
+    match desk.sim.ok(command)[0] {
         Event::TokenIssued { token, .. } => token,
         ref other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn what_a_token_of_nobody_wrote_two_members_approve() {
+fn service_token_change_needs_two_approvals() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (ann, bob) = (desk.ann, desk.bob);
     let hers = token(&mut desk, 9, Holder::Service([].into()));
     let edits = vec![set("a", "1")];
     let drafted = ConfigCommand::Draft { namespace: shop, title: "a change".into(), edits };
-    let settled = desk.world.submit_as(Actor::Token(hers), &Command::Config(drafted), None, None);
+    let settled = desk.sim.submit_as(Actor::Token(hers), &Command::Config(drafted), None, None);
     let Handled::Decided { events, outcome: Ok(_) } = settled else { panic!("{settled:?}") };
     let Event::Config(ConfigEvent::Drafted { change, .. }) = events[0] else { panic!("{events:?}") };
     desk.step(bob, change, ChangeStep::Submit).expect("submitted");
@@ -84,7 +84,7 @@ fn what_a_token_of_nobody_wrote_two_members_approve() {
 }
 
 #[test]
-fn nobody_approves_what_they_wrote_with_whatever_they_come() {
+fn rejects_self_approval_with_any_credential() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (ann, bob) = (desk.ann, desk.bob);
@@ -103,7 +103,7 @@ fn nobody_approves_what_they_wrote_with_whatever_they_come() {
         let (revision, hash) = (desk.change(change).revision, desk.change(change).hash);
         let step = ChangeStep::Approve { revision, hash };
         let command = Command::Config(ConfigCommand::Change { change, step });
-        let settled = desk.world.submit_as(Actor::Token(token), &command, None, None);
+        let settled = desk.sim.submit_as(Actor::Token(token), &command, None, None);
         let Handled::Decided { outcome: Err(refused), .. } = settled else { panic!("{settled:?}") };
         assert_eq!(refused.code(), "four_eyes", "{code}: {refused}");
     }
@@ -117,7 +117,7 @@ fn nobody_approves_what_they_wrote_with_whatever_they_come() {
 }
 
 #[test]
-fn an_approval_is_of_what_was_looked_at() {
+fn approval_applies_to_reviewed_revision() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (bob, cid) = (desk.bob, desk.cid);
@@ -138,21 +138,21 @@ fn an_approval_is_of_what_was_looked_at() {
 }
 
 #[test]
-fn a_release_that_moves_the_base_voids_approvals_in_the_same_batch_and_says_so() {
+fn base_change_voids_approvals_in_same_batch() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (bob, cid) = (desk.bob, desk.cid);
     let first = approved(&mut desk, shop, &[set("a", "1")]);
     let second = approved(&mut desk, shop, &[set("a", "2"), set("b", "2")]);
     let apart = approved(&mut desk, shop, &[set("c", "3")]);
-    let at = desk.world.now.plus(DurationMs::from_secs(60));
+    let at = desk.sim.now.plus(DurationMs::from_secs(60));
     desk.step(bob, second, ChangeStep::Schedule { at: Some(at) }).expect("scheduled");
     let events = desk.step(bob, first, ChangeStep::Publish).expect("published");
     assert_eq!(kinds(&events), ["change.published", "change.reopened"]);
     let found = desk.change(second);
     assert_eq!((found.stage, found.moved, found.approvals.len()), (Stage::Draft, Some(1), 0));
     assert_eq!(found.suspended.as_deref(), Some("release 1 moved what it was based on"));
-    assert!(desk.world.state.config.due.is_empty());
+    assert!(desk.sim.state.config.due.is_empty());
     assert_eq!(desk.change(apart).stage, Stage::Approved, "it rests on other keys");
     let stale = refusal(desk.approve(bob, second));
     assert!(matches!(stale, ConfigRefusal::BaseMoved(_)), "{stale}");
@@ -167,7 +167,7 @@ fn a_release_that_moves_the_base_voids_approvals_in_the_same_batch_and_says_so()
 }
 
 #[test]
-fn a_rejected_change_is_submitted_again_as_another_revision() {
+fn rejected_change_is_resubmitted_as_new_revision() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (bob, cid) = (desk.bob, desk.cid);
@@ -180,11 +180,11 @@ fn a_rejected_change_is_submitted_again_as_another_revision() {
     assert_eq!((desk.change(change).revision, desk.change(change).approvals.len()), (2, 0));
     desk.approve(bob, change).expect("approved");
     desk.step(cid, change, ChangeStep::Withdraw { reason: "".into() }).expect("its author may");
-    assert!(desk.world.state.config.changes.is_empty());
+    assert!(desk.sim.state.config.changes.is_empty());
 }
 
 #[test]
-fn rights_are_those_of_the_moment() {
+fn permissions_are_checked_at_time_of_action() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (ann, bob, cid) = (desk.ann, desk.bob, desk.cid);
@@ -195,7 +195,7 @@ fn rights_are_those_of_the_moment() {
     assert_eq!(short, ConfigRefusal::TooFewApprovals { needed: 2, has: 1 });
     desk.approve(ann, change).expect("a second one");
     // Approvals of former reviewers do not count.
-    desk.world.ok(Command::User(UserCommand::Set { person: bob, role: Some(Role::Viewer), hash: None }));
+    desk.sim.ok(Command::User(UserCommand::Set { person: bob, role: Some(Role::Viewer), hash: None }));
     let short = refusal(desk.step(ann, change, ChangeStep::Publish));
     assert_eq!(short, ConfigRefusal::TooFewApprovals { needed: 2, has: 1 });
     // Only the named users review, whatever their role is.
@@ -209,7 +209,7 @@ fn rights_are_those_of_the_moment() {
 }
 
 #[test]
-fn a_change_is_held_against_schemas_when_it_is_submitted_and_when_it_is_published() {
+fn change_is_validated_on_submit_and_publish() {
     let mut desk = Desk::new();
     let [shop, prod] = [("shop", reviewed()), ("shop/prod", Settings::default())]
         .map(|(at, settings)| desk.namespace(at, settings));
@@ -230,10 +230,10 @@ fn a_change_is_held_against_schemas_when_it_is_submitted_and_when_it_is_publishe
 }
 
 #[test]
-fn what_is_scheduled_is_published_by_the_platform_or_says_why_not() {
+fn scheduled_change_is_published_or_reports_reason() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
-    let (bob, now) = (desk.bob, desk.world.now);
+    let (bob, now) = (desk.bob, desk.sim.now);
     let [one, two] = ["a", "b"].map(|at| approved(&mut desk, shop, &[set(at, "1")]));
     let soon = now.plus(DurationMs::from_secs(60));
     for at in [now, Timestamp::from_ms(0), now.plus(DurationMs::from_secs(400 * 24 * 3600))] {
@@ -244,27 +244,27 @@ fn what_is_scheduled_is_published_by_the_platform_or_says_why_not() {
         desk.step(bob, change, ChangeStep::Schedule { at: Some(soon) }).expect("scheduled");
     }
     let due = |change| Command::Config(ConfigCommand::Change { change, step: ChangeStep::PublishDue });
-    assert!(desk.world.ok(due(one)).is_empty(), "not yet");
-    desk.world.wait(DurationMs::from_secs(60));
+    assert!(desk.sim.ok(due(one)).is_empty(), "not yet");
+    desk.sim.wait(DurationMs::from_secs(60));
     assert!(desk.step(bob, one, ChangeStep::PublishDue).expect("not by people").is_empty());
-    let events = desk.world.ok(due(one));
+    let events = desk.sim.ok(due(one));
     assert!(
         matches!(&events[0], Event::Config(ConfigEvent::Published { by, .. }) if *by == holdfast_domain::config::Who::Person(bob))
     );
-    desk.world.ok(Command::User(UserCommand::Remove { person: bob }));
-    assert_eq!(kinds(&desk.world.ok(due(two))), ["change.suspended"]);
+    desk.sim.ok(Command::User(UserCommand::Remove { person: bob }));
+    assert_eq!(kinds(&desk.sim.ok(due(two))), ["change.suspended"]);
     let why = desk.change(two).suspended.clone().expect("a reason");
     assert!(why.contains("only reviewers of shop may publish"), "{why}");
-    assert!(desk.world.ok(due(two)).is_empty(), "once");
+    assert!(desk.sim.ok(due(two)).is_empty(), "once");
 }
 
 #[test]
-fn break_glass_needs_a_reason_and_what_was_shown_and_is_loud() {
+fn break_glass_needs_reason_and_confirmation_and_alerts() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (ann, cid) = (desk.ann, desk.cid);
     let change = desk.draft(cid, shop, &[set("a", "1")]);
-    let shown = Content::of_change(&desk.world.state, change);
+    let shown = Content::of_change(&desk.sim.state, change);
     let glass = |shown: &Content, reason: &str| ChangeStep::BreakGlass {
         shown: shown.clone(),
         confirmed: confirmed(reason),
@@ -273,14 +273,14 @@ fn break_glass_needs_a_reason_and_what_was_shown_and_is_loud() {
     let edit = ChangeStep::Edit { title: None, edits: vec![set("a", "2")], drop: vec![], rebase: false };
     desk.step(cid, change, edit).expect("edited");
     assert!(matches!(desk.step(ann, change, glass(&shown, "fire")), Err(Rejection::Moved { .. })));
-    let shown = Content::of_change(&desk.world.state, change);
+    let shown = Content::of_change(&desk.sim.state, change);
     assert_eq!(kinds(&desk.step(ann, change, glass(&shown, "fire")).expect("done")), ["change.break_glass"]);
-    let release = desk.world.views.config().namespaces[&shop].releases[0].clone();
+    let release = desk.sim.views.config().namespaces[&shop].releases[0].clone();
     assert_eq!((release.break_glass.as_deref(), release.change), (Some("fire"), Some(change)));
 }
 
 #[test]
-fn where_nobodys_approval_is_asked_a_submitted_change_is_approved() {
+fn submit_approves_when_no_approvals_are_required() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     let cid = desk.cid;
@@ -302,10 +302,10 @@ fn approved_by_nobody(desk: &mut Desk, shop: NamespaceId) -> ChangeId {
 }
 
 #[test]
-fn whoever_only_looks_publishes_nothing_where_values_are_written_directly() {
+fn viewer_cannot_publish_in_direct_write_namespace() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
-    let (bob, cid, now) = (desk.bob, desk.cid, desk.world.now);
+    let (bob, cid, now) = (desk.bob, desk.cid, desk.sim.now);
     let [one, two] = ["a", "b"].map(|at| {
         let change = desk.draft(cid, shop, &[set(at, "1")]);
         desk.step(cid, change, ChangeStep::Submit).expect("submitted");
@@ -314,22 +314,22 @@ fn whoever_only_looks_publishes_nothing_where_values_are_written_directly() {
     let at = Some(now.plus(DurationMs::from_secs(60)));
     desk.step(cid, one, ChangeStep::Schedule { at }).expect("scheduled");
     desk.step(bob, two, ChangeStep::Schedule { at }).expect("scheduled");
-    desk.world.ok(Command::User(UserCommand::Set { person: cid, role: Some(Role::Viewer), hash: None }));
+    desk.sim.ok(Command::User(UserCommand::Set { person: cid, role: Some(Role::Viewer), hash: None }));
     assert_eq!(refusal(desk.step(cid, two, ChangeStep::Publish)).code(), "not_a_reviewer");
-    desk.world.wait(DurationMs::from_secs(60));
+    desk.sim.wait(DurationMs::from_secs(60));
     let due = |change| Command::Config(ConfigCommand::Change { change, step: ChangeStep::PublishDue });
-    assert_eq!(kinds(&desk.world.ok(due(one))), ["change.suspended"], "nor what it scheduled before");
-    assert_eq!(kinds(&desk.world.ok(due(two))), ["change.published"]);
+    assert_eq!(kinds(&desk.sim.ok(due(one))), ["change.suspended"], "nor what it scheduled before");
+    assert_eq!(kinds(&desk.sim.ok(due(two))), ["change.published"]);
 }
 
 #[test]
-fn comments_are_of_those_who_take_part() {
+fn only_participants_can_comment() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", reviewed());
     let (ann, bob, cid) = (desk.ann, desk.bob, desk.cid);
     let change = desk.draft(cid, shop, &[set("a", "1")]);
     for person in [bob, cid] {
-        desk.world.ok(Command::User(UserCommand::Set { person, role: Some(Role::Viewer), hash: None }));
+        desk.sim.ok(Command::User(UserCommand::Set { person, role: Some(Role::Viewer), hash: None }));
     }
     let hello = || ChangeStep::Comment { text: "hello".into() };
     desk.step(cid, change, hello()).expect("its author");
@@ -343,7 +343,7 @@ fn comments_are_of_those_who_take_part() {
 }
 
 #[test]
-fn a_token_that_only_looks_does_not_review_for_its_holder() {
+fn read_only_token_cannot_review_for_its_owner() {
     let mut desk = Desk::new();
     let (bob, cid) = (desk.bob, desk.cid);
     let reviewers = Some(Reviewers { roles: [].into(), people: [bob].into() });
@@ -352,47 +352,47 @@ fn a_token_that_only_looks_does_not_review_for_its_holder() {
     desk.step(cid, change, ChangeStep::Submit).expect("submitted");
     let (revision, hash) = (desk.change(change).revision, desk.change(change).hash);
     for (nth, role, is_let) in [(1, Role::Viewer, false), (2, Role::Operator, true)] {
-        let token = NewToken { name: crate::world::name("t"), hash: [40 + nth; 32], expires: None };
+        let token = NewToken { name: crate::sim_cluster::name("t"), hash: [40 + nth; 32], expires: None };
         let holder = Holder::Person(bob);
         let issued =
-            desk.world.ok(Command::Token(TokenCommand::Issue { org: desk.world.org, role, holder, token }));
+            desk.sim.ok(Command::Token(TokenCommand::Issue { org: desk.sim.org, role, holder, token }));
         let Event::TokenIssued { token, .. } = issued[0] else { panic!("{issued:?}") };
-        let found = &desk.world.state.config.changes[&change];
-        assert_eq!(can_approve(&desk.world.state, found, Actor::Token(token), desk.world.now), is_let);
+        let found = &desk.sim.state.config.changes[&change];
+        assert_eq!(can_approve(&desk.sim.state, found, Actor::Token(token), desk.sim.now), is_let);
         let step = ChangeStep::Approve { revision, hash };
         let command = Command::Config(ConfigCommand::Change { change, step });
-        let settled = desk.world.submit_as(Actor::Token(token), &command, None, None);
+        let settled = desk.sim.submit_as(Actor::Token(token), &command, None, None);
         let Handled::Decided { outcome, .. } = settled else { panic!("{settled:?}") };
         assert_eq!(outcome.is_ok(), is_let, "{outcome:?}");
     }
-    let found = &desk.world.state.config.changes[&change];
-    assert!(!can_approve(&desk.world.state, found, Actor::Person(bob), desk.world.now), "once");
+    let found = &desk.sim.state.config.changes[&change];
+    assert!(!can_approve(&desk.sim.state, found, Actor::Person(bob), desk.sim.now), "once");
 }
 
 #[test]
-fn whoever_lifts_the_rules_of_reviews_is_seen() {
+fn weakening_review_rules_is_recorded() {
     let mut desk = Desk::new();
     let (bob, cid) = (desk.bob, desk.cid);
     let base = desk.namespace("base", Settings::default());
     let shop = desk.namespace("shop", reviewed());
-    let seen = |desk: &Desk| desk.world.views.config().lowered.count;
+    let seen = |desk: &Desk| desk.sim.views.config().lowered.count;
     let review =
         |people: &[PersonId]| Some(Reviewers { roles: [].into(), people: people.iter().copied().collect() });
-    let said = Settings::default;
+    let defaults = Settings::default;
     for (nth, (settings, is_seen)) in [
-        (Settings { approvals: Some(2), ..said() }, false),
-        (Settings { approvals: Some(1), ..said() }, true),
+        (Settings { approvals: Some(2), ..defaults() }, false),
+        (Settings { approvals: Some(1), ..defaults() }, true),
         // Four eyes are two people, whatever else is asked for.
-        (Settings { approvals: Some(0), ..said() }, false),
-        (Settings { entries: Some(7), ..said() }, false),
-        (Settings { direct: Some(true), ..said() }, true),
-        (Settings { direct: Some(false), ..said() }, false),
-        (Settings { reviewers: review(&[cid]), ..said() }, false),
-        (Settings { four_eyes: Some(false), ..said() }, true),
-        (Settings { approvals: Some(1), ..said() }, false),
+        (Settings { approvals: Some(0), ..defaults() }, false),
+        (Settings { entries: Some(7), ..defaults() }, false),
+        (Settings { direct: Some(true), ..defaults() }, true),
+        (Settings { direct: Some(false), ..defaults() }, false),
+        (Settings { reviewers: review(&[cid]), ..defaults() }, false),
+        (Settings { four_eyes: Some(false), ..defaults() }, true),
+        (Settings { approvals: Some(1), ..defaults() }, false),
         // Now reviewers can approve their own changes.
-        (Settings { reviewers: review(&[bob, cid]), ..said() }, true),
-        (Settings { reviewers: review(&[bob]), ..said() }, false),
+        (Settings { reviewers: review(&[bob, cid]), ..defaults() }, true),
+        (Settings { reviewers: review(&[bob]), ..defaults() }, false),
     ]
     .into_iter()
     .enumerate()
@@ -406,10 +406,10 @@ fn whoever_lifts_the_rules_of_reviews_is_seen() {
     desk.change_namespace(shop, NamespaceChange { inherits, ..NamespaceChange::default() });
     assert_eq!(seen(&desk), before + 1, "values of others hold there now");
     for (namespace, count) in [(shop, before + 2), (base, before + 2)] {
-        let shown = Content::of_namespace(&desk.world.state, namespace);
-        desk.world.ok(Command::Config(ConfigCommand::DeleteNamespace { namespace, shown, confirmed: None }));
+        let shown = Content::of_namespace(&desk.sim.state, namespace);
+        desk.sim.ok(Command::Config(ConfigCommand::DeleteNamespace { namespace, shown, confirmed: None }));
         assert_eq!(seen(&desk), count, "another one in its place has other rules");
     }
-    let last = desk.world.views.config().lowered.last.expect("the last one");
-    assert!(last.event < desk.world.state.head, "nobody reviewed anything in base");
+    let last = desk.sim.views.config().lowered.last.expect("the last one");
+    assert!(last.event < desk.sim.state.head, "nobody reviewed anything in base");
 }

@@ -24,7 +24,7 @@ fn inherit() -> Edit {
 
 fn force(desk: &mut Desk, namespace: NamespaceId, text: &str) {
     let parsed = Schema::parse(&Arc::from(text)).expect("a schema");
-    let shown = Content::of_schema(&desk.world.state, namespace, &parsed);
+    let shown = Content::of_schema(&desk.sim.state, namespace, &parsed);
     let (ann, forced) = (desk.ann, Some((shown, confirmed("soon"))));
     let command = ConfigCommand::SetSchema { namespace, schema: Some(Arc::from(text)), expect: None, forced };
     desk.says(ann, command).expect("set");
@@ -37,10 +37,10 @@ fn move_below(desk: &mut Desk, namespace: NamespaceId, parent: NamespaceId) -> R
 }
 
 #[test]
-fn a_schema_and_stages_take_the_place_of_nothing_that_nobody_looked_at() {
+fn schema_and_stage_updates_check_preconditions() {
     let mut desk = Desk::new();
     let (ann, namespace) = (desk.ann, desk.namespace("shop", Settings::default()));
-    let seen = vec![desk.world.state.config.namespaces[&namespace].changed];
+    let seen = vec![desk.sim.state.config.namespaces[&namespace].changed];
     let stages = |text: &str, expect| {
         let stages = Some(text.parse().expect("stages"));
         ConfigCommand::SetStages { namespace, stages, expect }
@@ -55,7 +55,7 @@ fn a_schema_and_stages_take_the_place_of_nothing_that_nobody_looked_at() {
 }
 
 #[test]
-fn a_new_schema_is_held_against_what_its_namespace_inherits() {
+fn new_schema_validates_inherited_values() {
     let mut desk = Desk::new();
     let [shop, prod] = ["shop", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
     desk.write(shop, &[set("port", "http")]).expect("written");
@@ -66,7 +66,7 @@ fn a_new_schema_is_held_against_what_its_namespace_inherits() {
 }
 
 #[test]
-fn what_is_written_fits_the_schemas_of_whoever_inherits_it() {
+fn write_is_validated_against_descendant_schemas() {
     let mut desk = Desk::new();
     let [shop, _, eu, prod] =
         ["shop", "shop/test", "shop/test/eu", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
@@ -86,7 +86,7 @@ fn what_is_written_fits_the_schemas_of_whoever_inherits_it() {
 }
 
 #[test]
-fn a_value_that_shows_again_in_the_middle_fits_the_schemas_below() {
+fn unmasked_value_is_validated_against_descendant_schemas() {
     let mut desk = Desk::new();
     let [shop, middle, prod] =
         ["shop", "middle", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
@@ -101,7 +101,7 @@ fn a_value_that_shows_again_in_the_middle_fits_the_schemas_below() {
 }
 
 #[test]
-fn another_parent_brings_nothing_that_the_schemas_below_forbid() {
+fn reparenting_is_validated_against_descendant_schemas() {
     let mut desk = Desk::new();
     let [shop, other, middle, prod] =
         ["shop", "other", "middle", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
@@ -120,7 +120,7 @@ fn another_parent_brings_nothing_that_the_schemas_below_forbid() {
 }
 
 #[test]
-fn what_breaks_a_schema_already_is_in_nobodys_way() {
+fn existing_schema_violation_does_not_block_writes() {
     let mut desk = Desk::new();
     let [shop, other, prod] =
         ["shop", "other", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
@@ -136,7 +136,7 @@ fn what_breaks_a_schema_already_is_in_nobodys_way() {
 }
 
 #[test]
-fn schemas_below_are_asked_within_a_bound() {
+fn descendant_schema_validation_is_bounded() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     for at in ["shop/a", "shop/b", "shop/c"] {
@@ -150,7 +150,7 @@ fn schemas_below_are_asked_within_a_bound() {
     // Any of them alone would read this.
     let refused = desk.write(shop, &[word(25_000)]).expect_err("everybody else would wait");
     assert!(
-        matches!(refused, Rejection::TooMany { limit: holdfast_domain::CONFIG_SCHEMA_WORK, .. }),
+        matches!(refused, Rejection::TooMany { limit: holdfast_domain::CONFIG_SCHEMA_TOTAL_STEPS, .. }),
         "{refused}"
     );
 }
@@ -158,7 +158,7 @@ fn schemas_below_are_asked_within_a_bound() {
 /// Gives `shop` children with schemas that are too long to be read for one command.
 fn have_much_to_read(desk: &mut Desk) {
     // A schema that was just set is as one after a start: nothing of it is ready.
-    let long = format!(r#"{{"description": "{}"}}"#, "x".repeat(holdfast_domain::CONFIG_SCHEMA - 100));
+    let long = format!(r#"{{"description": "{}"}}"#, "x".repeat(holdfast_domain::CONFIG_SCHEMA_BYTES - 100));
     for letter in ['a', 'b'] {
         let child = desk.namespace(&format!("shop/{letter}"), Settings::default());
         schema(desk, child, &long).expect("a schema");
@@ -166,14 +166,14 @@ fn have_much_to_read(desk: &mut Desk) {
 }
 
 #[test]
-fn a_write_for_which_schemas_have_to_be_read_is_not_refused_for_ever() {
+fn write_needing_schema_loads_eventually_succeeds() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     have_much_to_read(&mut desk);
     let write = ConfigCommand::Write { namespace: shop, edits: vec![set("a", "1")], note: "".into() };
-    let request = Some((RequestId::from_parts(desk.world.now, 1), [1; 32]));
+    let request = Some((RequestId::from_parts(desk.sim.now, 1), [1; 32]));
     let mut ask =
-        || desk.world.submit_as(Actor::Person(desk.cid), &Command::Config(write.clone()), request, None);
+        || desk.sim.submit_as(Actor::Person(desk.cid), &Command::Config(write.clone()), request, None);
     let first = ask();
     let Handled::Rejected(why) = &first else { panic!("they are too long for one command: {first:?}") };
     assert_eq!(why.code(), "unavailable");
@@ -182,19 +182,19 @@ fn a_write_for_which_schemas_have_to_be_read_is_not_refused_for_ever() {
 }
 
 #[test]
-fn a_scheduled_change_waits_until_all_schemas_below_are_read() {
+fn scheduled_change_waits_for_descendant_schemas() {
     let mut desk = Desk::new();
     let (shop, cid, minute) =
         (desk.namespace("shop", Settings::default()), desk.cid, DurationMs::from_secs(60));
     let change = desk.draft(cid, shop, &[set("a", "1")]);
     desk.step(cid, change, ChangeStep::Submit).expect("submitted");
-    let at = Some(desk.world.now.plus(minute));
+    let at = Some(desk.sim.now.plus(minute));
     desk.step(cid, change, ChangeStep::Schedule { at }).expect("scheduled");
     have_much_to_read(&mut desk);
-    desk.world.wait(minute);
+    desk.sim.wait(minute);
     let mut publish = || {
-        let steps = publishing(&desk.world.state, desk.world.now);
-        let events = steps.into_iter().flat_map(|step| desk.world.ok(step.command));
+        let steps = publishing(&desk.sim.state, desk.sim.now);
+        let events = steps.into_iter().flat_map(|step| desk.sim.ok(step.command));
         events.map(|event| event.kind()).collect::<Vec<_>>()
     };
     assert!(publish().is_empty(), "they are too long for one command");
@@ -202,17 +202,17 @@ fn a_scheduled_change_waits_until_all_schemas_below_are_read() {
 }
 
 #[test]
-fn a_schema_takes_room_as_values_do() {
+fn schema_counts_toward_size_quota() {
     let mut desk = Desk::new();
     let [shop, prod] = ["shop", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
-    let used = |desk: &Desk| desk.world.state.config.usage[&desk.world.org].bytes;
+    let used = |desk: &Desk| desk.sim.state.config.usage[&desk.sim.org].bytes;
     for (namespace, text, bytes) in [(shop, "{}", 2), (prod, PORT, 2 + PORT.len()), (prod, "{ }", 5)] {
         schema(&mut desk, namespace, text).expect("a schema");
         assert_eq!(used(&desk), bytes as u64);
     }
-    let shown = Content::of_namespace(&desk.world.state, prod);
+    let shown = Content::of_namespace(&desk.sim.state, prod);
     let ann = desk.ann;
     desk.says(ann, ConfigCommand::DeleteNamespace { namespace: prod, shown, confirmed: None }).expect("gone");
     assert_eq!(used(&desk), 2);
-    assert!(desk.world.state.config.schemas.is_empty(), "nothing is below any more");
+    assert!(desk.sim.state.config.schemas.is_empty(), "nothing is below any more");
 }

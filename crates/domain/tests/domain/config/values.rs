@@ -14,7 +14,7 @@ use holdfast_types::{EventId, ValueKind, limits};
 use std::sync::Arc;
 
 #[test]
-fn every_write_is_a_version_of_its_key_and_a_release_of_its_namespace() {
+fn write_creates_key_version_and_namespace_release() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     desk.write(shop, &[set("a", "1"), set("b", "1")]).expect("written");
@@ -27,7 +27,7 @@ fn every_write_is_a_version_of_its_key_and_a_release_of_its_namespace() {
     desk.write(shop, &[Edit { expect: Some(Expect::Version(0)), ..set("a", "3") }])
         .expect("absent is absent");
     assert_eq!(desk.version(shop, "a"), 4, "no version is used twice");
-    let view = desk.world.views.config().namespaces[&shop].clone();
+    let view = desk.sim.views.config().namespaces[&shop].clone();
     assert_eq!(view.releases.len(), 4);
     assert_eq!(view.version_at(&key("a"), 2).map(|row| row.version), Some(2));
     assert_eq!(view.version_at(&key("a"), 3).map(|row| row.became), Some(Became::Deleted));
@@ -38,7 +38,7 @@ fn every_write_is_a_version_of_its_key_and_a_release_of_its_namespace() {
 }
 
 #[test]
-fn several_keys_are_compared_and_set_together_or_not_at_all() {
+fn multi_key_compare_and_set_is_atomic() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     desk.write(shop, &[set("a", "1"), set("b", "1")]).expect("written");
@@ -72,13 +72,13 @@ fn a_write_can_depend_on_keys_that_it_does_not_write() {
     assert_eq!(refused.code(), "version_conflict");
     assert_eq!(refused.to_string(), "a is version 1, not version 2; c is absent, not version 1");
     write_if("1", &[("lock", 0), ("a", 1)]).expect("both are so");
-    let many: Vec<(&str, u32)> = vec![("a", 1); limits::CONFIG_EDITS + 1];
+    let many: Vec<(&str, u32)> = vec![("a", 1); limits::CONFIG_KEYS_PER_WRITE_MAX + 1];
     assert!(matches!(write_if("2", &many), Err(Rejection::TooMany { .. })));
     assert_eq!((desk.version(shop, "a"), desk.version(shop, "b")), (1, 1), "what is compared stays");
 }
 
 #[test]
-fn the_nearest_value_holds_and_a_deletion_hides_what_is_inherited() {
+fn nearest_value_wins_and_deletion_masks_inherited() {
     let mut desk = Desk::new();
     let [shop, prod, eu] =
         ["shop", "shop/prod", "shop/prod/eu"].map(|at| desk.namespace(at, Settings::default()));
@@ -94,7 +94,7 @@ fn the_nearest_value_holds_and_a_deletion_hides_what_is_inherited() {
 }
 
 #[test]
-fn inheritance_has_no_circle_and_is_not_pulled_away_from_under_anybody() {
+fn rejects_inheritance_cycle_and_removing_used_parent() {
     let mut desk = Desk::new();
     let [shop, prod] = ["shop", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
     let base = desk.namespace_from("base", Inherits::From(prod), Settings::default()).expect("made");
@@ -115,7 +115,7 @@ fn inheritance_has_no_circle_and_is_not_pulled_away_from_under_anybody() {
     assert_eq!(taken.to_string(), "shop exists already");
     let delete = |desk: &Desk, namespace| ConfigCommand::DeleteNamespace {
         namespace,
-        shown: Content::of_namespace(&desk.world.state, namespace),
+        shown: Content::of_namespace(&desk.sim.state, namespace),
         confirmed: None,
     };
     for inherited in [shop, prod] {
@@ -133,7 +133,7 @@ fn inheritance_has_no_circle_and_is_not_pulled_away_from_under_anybody() {
         |shown| ConfigCommand::DeleteNamespace { namespace: prod, shown, confirmed: Some(confirmed("")) };
     assert!(matches!(desk.says(ann, sure(shown)), Err(Rejection::Moved { .. })));
     let change = desk.draft(ann, prod, &[set("b", "1")]);
-    let shown = Content::of_namespace(&desk.world.state, prod);
+    let shown = Content::of_namespace(&desk.sim.state, prod);
     desk.says(ann, sure(shown)).expect("deleted");
     // What is inside of it stays reachable, from wherever it inherits, and whatever has a name between.
     let root = desk.namespace("root", Settings::default());
@@ -146,11 +146,11 @@ fn inheritance_has_no_circle_and_is_not_pulled_away_from_under_anybody() {
         let command = delete(&desk, free);
         desk.says(ann, command).expect("nothing rests on it");
     }
-    let config = &desk.world.state.config;
+    let config = &desk.sim.state.config;
     assert!(config.changes.is_empty() && config.touched.is_empty() && config.open.is_empty());
-    let usage = config.usage[&desk.world.org];
+    let usage = config.usage[&desk.sim.org];
     assert_eq!((usage.namespaces, usage.bytes), (3, 0));
-    assert_eq!(desk.world.views.config().changes[&change].stage.as_str(), "withdrawn");
+    assert_eq!(desk.sim.views.config().changes[&change].stage.as_str(), "withdrawn");
     desk.namespace("shop/prod", Settings::default());
 }
 
@@ -159,7 +159,7 @@ fn a_chain_that_is_too_long_is_refused_from_either_end() {
     let mut desk = Desk::new();
     let mut below = desk.namespace("n0", Settings::default());
     let first = below;
-    for nth in 1..limits::CONFIG_CHAIN {
+    for nth in 1..limits::CONFIG_INHERITANCE_DEPTH_MAX {
         below = desk
             .namespace_from(&format!("n{nth}"), Inherits::From(below), Settings::default())
             .expect("made");
@@ -174,7 +174,7 @@ fn a_chain_that_is_too_long_is_refused_from_either_end() {
 }
 
 #[test]
-fn values_are_kept_in_one_form_and_nothing_else_is_taken() {
+fn values_are_canonicalized_and_invalid_ones_rejected() {
     let kept = |kind, text: &str| {
         let value = Value::new(kind, text.as_bytes(), "", &[]).map_err(|why| why.to_string())?;
         Ok(String::from_utf8(value.bytes.as_bytes().to_vec()).expect("text"))
@@ -206,7 +206,7 @@ fn values_are_kept_in_one_form_and_nothing_else_is_taken() {
         let found = kept(kind, text).expect_err(text);
         assert!(found.contains(why), "{found}");
     }
-    let large = vec![b'x'; limits::CONFIG_VALUE + 1];
+    let large = vec![b'x'; limits::CONFIG_VALUE_BYTES + 1];
     assert!(Value::new(ValueKind::Binary, &large, "", &[]).is_err());
     // What did not go through the rim is looked at again.
     let mut desk = Desk::new();
@@ -222,7 +222,7 @@ fn values_are_kept_in_one_form_and_nothing_else_is_taken() {
 }
 
 #[test]
-fn of_a_secret_only_what_is_sealed_is_stored_and_that_it_was_shown_stands_where_it_does() {
+fn secret_is_stored_sealed_and_reveal_is_audited() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     let eu = desk.namespace("shop/eu", Settings::default());
@@ -250,7 +250,7 @@ fn of_a_secret_only_what_is_sealed_is_stored_and_that_it_was_shown_stands_where_
 }
 
 #[test]
-fn a_schema_holds_where_it_is_and_below_until_another_is_nearer() {
+fn schema_applies_to_descendants_until_overridden() {
     let mut desk = Desk::new();
     let [shop, prod] = ["shop", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
     schema(&mut desk, shop, r#"{"properties": {"port": {"type": "integer"}}, "required": ["port"]}"#)
@@ -272,7 +272,7 @@ fn a_schema_holds_where_it_is_and_below_until_another_is_nearer() {
 }
 
 #[test]
-fn what_a_namespace_requires_and_inherits_is_not_taken_away_above_it() {
+fn rejects_removing_inherited_key_required_by_descendant() {
     let mut desk = Desk::new();
     let [shop, prod, eu] =
         ["shop", "shop/prod", "shop/prod/eu"].map(|at| desk.namespace(at, Settings::default()));
@@ -302,7 +302,7 @@ fn what_a_namespace_requires_and_inherits_is_not_taken_away_above_it() {
 }
 
 #[test]
-fn what_is_required_below_is_looked_for_within_a_bound() {
+fn descendant_required_key_check_is_bounded() {
     let mut desk = Desk::new();
     let [base, other] = ["base", "other"].map(|at| desk.namespace(at, Settings::default()));
     desk.write(base, &[set("a0", "1"), set("free", "1")]).expect("written");
@@ -312,7 +312,7 @@ fn what_is_required_below_is_looked_for_within_a_bound() {
         let (namespace, ann) = (desk.namespace(at, Settings::default()), desk.ann);
         let text: Arc<str> = format!(r#"{{"required": [{}]}}"#, keys(nth * 17_000)).into();
         let parsed = Schema::parse(&text).expect("a schema");
-        let forced = Some((Content::of_schema(&desk.world.state, namespace, &parsed), confirmed("soon")));
+        let forced = Some((Content::of_schema(&desk.sim.state, namespace, &parsed), confirmed("soon")));
         desk.says(ann, ConfigCommand::SetSchema { namespace, schema: Some(text), expect: None, forced })
             .expect("set");
     }
@@ -321,15 +321,15 @@ fn what_is_required_below_is_looked_for_within_a_bound() {
     desk.write(base, &gone("free")).expect("only what goes away is looked for");
     let moved = NamespaceChange { inherits: Some(Inherits::From(other)), ..NamespaceChange::default() };
     let moved = Command::Config(ConfigCommand::SetNamespace { namespace: base, change: moved });
-    let refused = desk.world.submit(moved).expect_err("everybody else would wait");
+    let refused = desk.sim.submit(moved).expect_err("everybody else would wait");
     assert!(
-        matches!(refused, Rejection::TooMany { limit: holdfast_domain::CONFIG_REQUIRED, .. }),
+        matches!(refused, Rejection::TooMany { limit: holdfast_domain::CONFIG_REQUIRED_CHECKS_MAX, .. }),
         "{refused}"
     );
 }
 
 #[test]
-fn a_schema_never_looks_at_values_for_long() {
+fn schema_validation_time_is_bounded() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     let list = |items| {
@@ -351,7 +351,7 @@ fn a_schema_never_looks_at_values_for_long() {
 }
 
 #[test]
-fn a_pattern_that_tries_many_places_with_each_letter_does_not_read_a_long_text() {
+fn expensive_pattern_is_not_run_on_long_text() {
     let mut desk = Desk::new();
     let [shop, other] = ["shop", "other"].map(|at| desk.namespace(at, Settings::default()));
     let word = |text: &str| Edit { key: key("word"), put: value(ValueKind::Text, text), expect: None };
@@ -368,7 +368,7 @@ fn a_pattern_that_tries_many_places_with_each_letter_does_not_read_a_long_text()
 }
 
 #[test]
-fn what_a_schema_says_against_a_large_value_does_not_fill_the_memory() {
+fn validation_errors_for_large_value_are_bounded() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     let many = vec![r#"{"type": "string"}"#; 4990].join(",");
@@ -383,7 +383,7 @@ fn what_a_schema_says_against_a_large_value_does_not_fill_the_memory() {
 }
 
 #[test]
-fn a_schema_that_breaks_what_is_there_says_what_and_is_set_only_when_that_is_confirmed() {
+fn breaking_schema_lists_violations_and_needs_confirming() {
     let mut desk = Desk::new();
     let [shop, prod] = ["shop", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
     desk.write(shop, &[set("port", "http")]).expect("written");
@@ -392,7 +392,7 @@ fn a_schema_that_breaks_what_is_there_says_what_and_is_set_only_when_that_is_con
     let found = schema(&mut desk, shop, text).map_err(|refused| refused.to_string()).expect_err("breaks");
     assert!(found.contains("shop port: ") && found.contains("shop/prod port: "), "{found}");
     let parsed = Schema::parse(&Arc::from(text)).expect("a schema");
-    let shown = Content::of_schema(&desk.world.state, shop, &parsed);
+    let shown = Content::of_schema(&desk.sim.state, shop, &parsed);
     desk.write(prod, &[Edit { put: Put::Inherit, ..set("port", "") }]).expect("written");
     let forced = |shown| ConfigCommand::SetSchema {
         namespace: shop,
@@ -402,14 +402,14 @@ fn a_schema_that_breaks_what_is_there_says_what_and_is_set_only_when_that_is_con
     };
     let ann = desk.ann;
     assert!(matches!(desk.says(ann, forced(shown)), Err(Rejection::Moved { .. })));
-    let shown = Content::of_schema(&desk.world.state, shop, &parsed);
+    let shown = Content::of_schema(&desk.sim.state, shop, &parsed);
     desk.says(ann, forced(shown)).expect("set");
     let bad = schema(&mut desk, shop, r#"{"type": 7}"#).map_err(|refused| refused.to_string());
     assert!(bad.expect_err("none").starts_with("the schema is not valid: at #/type: "));
 }
 
 #[test]
-fn limits_are_answers_and_room_can_always_be_made() {
+fn limits_return_errors_and_space_can_be_freed() {
     let mut desk = Desk::new();
     let settings = Settings {
         entries: Some(2),
@@ -429,16 +429,17 @@ fn limits_are_answers_and_room_can_always_be_made() {
     };
     desk.set_namespace(shop, less);
     desk.write(shop, &[set("a", "123")]).expect("less than it was");
-    let edits: Vec<Edit> = (0..=limits::CONFIG_EDITS).map(|nth| set(&format!("k{nth}"), "")).collect();
+    let edits: Vec<Edit> =
+        (0..=limits::CONFIG_KEYS_PER_WRITE_MAX).map(|nth| set(&format!("k{nth}"), "")).collect();
     assert!(matches!(desk.write(shop, &edits), Err(Rejection::TooMany { limit: 256, .. })));
     let change = desk.draft(desk.ann, shop, &[set("a", "1")]);
-    let drop = vec![key("a"); limits::CONFIG_EDITS + 1];
+    let drop = vec![key("a"); limits::CONFIG_KEYS_PER_WRITE_MAX + 1];
     let dropped = ChangeStep::Edit { title: None, edits: vec![], drop, rebase: false };
     assert!(matches!(desk.step(desk.ann, change, dropped), Err(Rejection::TooMany { limit: 256, .. })));
 }
 
 #[test]
-fn a_namespace_that_asks_for_reviews_takes_no_direct_writes_and_its_children_neither() {
+fn review_requirement_blocks_direct_writes_in_subtree() {
     let mut desk = Desk::new();
     desk.namespace("shop", reviewed());
     let prod = desk.namespace("shop/prod", Settings::default());
@@ -455,11 +456,11 @@ fn a_namespace_that_asks_for_reviews_takes_no_direct_writes_and_its_children_nei
     };
     let change = NamespaceChange { settings: Some(Arc::new(stranger)), ..NamespaceChange::default() };
     let command = ConfigCommand::SetNamespace { namespace: dev, change };
-    assert!(matches!(desk.world.submit(Command::Config(command)), Err(Rejection::NotFound { .. })));
+    assert!(matches!(desk.sim.submit(Command::Config(command)), Err(Rejection::NotFound { .. })));
 }
 
 #[test]
-fn a_schema_that_comes_with_another_parent_lists_what_it_breaks_as_one_that_is_set() {
+fn reparenting_lists_violations_of_inherited_schema() {
     let mut desk = Desk::new();
     let [shop, strict, prod] =
         ["shop", "strict", "shop/prod"].map(|at| desk.namespace(at, Settings::default()));
@@ -480,21 +481,21 @@ fn a_schema_that_comes_with_another_parent_lists_what_it_breaks_as_one_that_is_s
     let refused = refusal(desk.says(ann, unset(None))).to_string();
     assert!(refused.contains("shop/prod port: "), "{refused}");
     let parsed = Schema::parse(&Arc::from(text)).expect("a schema");
-    let shown = Content::of_schema(&desk.world.state, prod, &parsed);
+    let shown = Content::of_schema(&desk.sim.state, prod, &parsed);
     desk.says(ann, unset(Some((shown, confirmed("soon"))))).expect("taken away");
     assert_eq!(refusal(desk.write(prod, &[set("port", "https")])).code(), "schema_violated");
     desk.says(ann, below(shop)).expect("no schema holds there");
 }
 
 #[test]
-fn of_two_who_change_different_settings_neither_takes_the_others_back() {
+fn concurrent_updates_to_different_settings_both_apply() {
     let mut desk = Desk::new();
     desk.namespace("shop", Settings { entries: Some(7), ..Settings::default() });
     let prod = desk.namespace("shop/prod", Settings { entries: Some(3), ..Settings::default() });
-    let seen = desk.world.state.config.namespaces[&prod].changed;
+    let seen = desk.sim.state.config.namespaces[&prod].changed;
     desk.set_namespace(prod, Settings { approvals: Some(2), ..Settings::default() });
     desk.set_namespace(prod, Settings { four_eyes: Some(true), ..Settings::default() });
-    let policy = |desk: &Desk| desk.world.state.config.policy(prod);
+    let policy = |desk: &Desk| desk.sim.state.config.policy(prod);
     let found = policy(&desk);
     assert_eq!((found.approvals, found.four_eyes, found.entries), (2, true, 3));
     let change = |expect| NamespaceChange {
@@ -516,7 +517,7 @@ fn of_two_who_change_different_settings_neither_takes_the_others_back() {
 }
 
 #[test]
-fn whoever_asks_for_reviews_and_says_no_more_gets_them() {
+fn requiring_reviews_disables_direct_writes_by_default() {
     let open = Settings { direct: Some(true), ..Settings::default() };
     let two = Settings { approvals: Some(2), ..Settings::default() };
     let eyes = Settings { four_eyes: Some(true), ..Settings::default() };
@@ -540,12 +541,12 @@ fn whoever_asks_for_reviews_and_says_no_more_gets_them() {
 }
 
 #[test]
-fn what_was_looked_at_is_compared_when_the_write_is_decided() {
+fn preconditions_are_checked_when_write_is_decided() {
     let mut desk = Desk::new();
     let shop = desk.namespace("shop", Settings::default());
     let prod = desk.namespace("shop/prod", Settings::default());
     desk.write(shop, &[set("a", "1")]).expect("written");
-    let seen = desk.world.state.config.effective(prod, &key("a")).expect("inherited").1.event;
+    let seen = desk.sim.state.config.effective(prod, &key("a")).expect("inherited").1.event;
     let edit = |expect| [Edit { expect: Some(expect), ..set("a", "2") }];
     for (expect, fits) in [
         (Expect::Nothing, false),

@@ -18,7 +18,7 @@ pub async fn until_served(edge: &Running, name: &str, wanted: &CertifiedKey) {
 }
 
 #[tokio::test]
-async fn a_host_keeps_its_certificate_until_the_new_one_is_here_also_across_restarts() {
+async fn keeps_old_certificate_until_replaced_across_restarts() {
     let routes = vec![route(HOST, &[&mirror(1).await])];
     let (site, new) = (Site::new(routes.clone()).await, certificate());
     let mut plan = site.plan(2, routes);
@@ -42,7 +42,7 @@ async fn a_host_keeps_its_certificate_until_the_new_one_is_here_also_across_rest
 }
 
 #[tokio::test]
-async fn keys_are_sealed_on_disk_fetched_again_when_damaged_and_removed_with_their_host() {
+async fn keys_are_encrypted_refetched_and_removed_with_host() {
     let site = Site::new(vec![route(HOST, &[&mirror(1).await])]).await;
     let folder = site.dir.path().join("certificates");
     let files = || {
@@ -66,7 +66,7 @@ async fn keys_are_sealed_on_disk_fetched_again_when_damaged_and_removed_with_the
 }
 
 #[tokio::test]
-async fn challenges_are_answered_in_both_ways_and_others_reach_the_app() {
+async fn serves_both_acme_challenge_types_and_proxies_others() {
     let (app, old) = (mirror(1).await, Server::tls(2, env(1)).await);
     let routes = vec![route(HOST, &[&app]), tls_route(env(1), "old.shop.test", vec![old.backend.clone()])];
     let site = Site::new(routes.clone()).await;

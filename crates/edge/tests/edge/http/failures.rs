@@ -32,7 +32,7 @@ async fn gated(number: u128) -> (Backend, Arc<Semaphore>, Arc<AtomicU32>) {
 }
 
 #[tokio::test]
-async fn a_request_that_no_instance_has_taken_goes_to_another() {
+async fn retries_unaccepted_request_on_another_instance() {
     let good = mirror(1).await;
     let gone = Backend::new(instance(2), good.env, loopback(free_port()));
     // Closes with the request unread, which resets the connection.
@@ -56,7 +56,7 @@ async fn a_request_that_no_instance_has_taken_goes_to_another() {
 }
 
 #[tokio::test]
-async fn a_request_that_an_instance_has_read_reaches_no_other() {
+async fn does_not_retry_request_read_by_instance() {
     let reader = listen(1, |mut stream| async move { read_head(&mut stream).await }).await;
     let other = beside(&reader, mirror(2).await);
     let site = Site::new(vec![route(HOST, &[&reader, &other])]).await;
@@ -73,7 +73,7 @@ async fn a_request_that_an_instance_has_read_reaches_no_other() {
 }
 
 #[tokio::test]
-async fn an_app_that_closes_kept_connections_loses_no_safe_request() {
+async fn safe_requests_survive_upstream_keepalive_close() {
     let app = listen(1, |mut stream| async move {
         read_head(&mut stream).await?;
         stream.write_all(OK).await?;
@@ -87,7 +87,7 @@ async fn an_app_that_closes_kept_connections_loses_no_safe_request() {
 }
 
 #[tokio::test]
-async fn connections_to_an_app_are_kept_for_a_moment() {
+async fn upstream_connections_are_kept_alive_briefly() {
     let (opened, closed) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
     let counts = (Arc::clone(&opened), Arc::clone(&closed));
     let app = listen(1, move |mut stream| {
@@ -198,7 +198,7 @@ async fn a_client_that_stops_reading_frees_its_instance() {
 }
 
 #[tokio::test]
-async fn an_instance_drains_when_its_requests_have_ended_and_clients_keep_their_connections() {
+async fn drain_waits_for_requests_and_keeps_client_connections() {
     let (old, gate, count) = gated(1).await;
     let new = beside(&old, mirror(2).await);
     let site = Site::new(vec![route(HOST, &[&old])]).await;
@@ -216,7 +216,7 @@ async fn an_instance_drains_when_its_requests_have_ended_and_clients_keep_their_
 }
 
 #[tokio::test]
-async fn an_edge_that_stops_lets_requests_end_and_sends_clients_away() {
+async fn shutdown_finishes_requests_and_disconnects_clients() {
     let (slow, gate, count) = gated(1).await;
     let site = Site::with(vec![route(HOST, &[&slow])], |config| config.drain_wait = 2 * PATIENCE).await;
     let [mut idle, Client::Http2(watcher)] = site.clients().await else { panic!("the second is HTTP/2") };
@@ -240,7 +240,7 @@ async fn an_edge_that_stops_lets_requests_end_and_sends_clients_away() {
 }
 
 #[tokio::test]
-async fn a_client_that_reads_only_after_its_upload_gets_the_refusal() {
+async fn client_reading_after_upload_receives_rejection() {
     let mut limited = route(HOST, &[&mirror(1).await]);
     limited.http.max_body = ByteSize::from_mib(1);
     let site = Site::new(vec![limited]).await;
@@ -275,7 +275,7 @@ async fn an_upload_ends_with_its_response() {
 }
 
 #[tokio::test]
-async fn idle_connections_make_room_when_the_edge_is_crowded() {
+async fn evicts_idle_connections_near_connection_limit() {
     let site = Site::with(vec![route(HOST, &[&mirror(1).await])], |config| config.max_connections = 8).await;
     let mut clients = Vec::new();
     while clients.len() < 8 {

@@ -137,7 +137,7 @@ async fn relayed(address: SocketAddr, path: &str) -> TcpStream {
 }
 
 #[tokio::test]
-async fn a_silent_host_is_avoided_and_taken_back_when_it_answers() {
+async fn unresponsive_host_is_ejected_then_restored() {
     let network = Network::new();
     let (doomed, other) = (network.app(1), network.app(2));
     let http2 = |number, backend: &Backend| Backend {
@@ -189,7 +189,7 @@ async fn a_silent_host_is_avoided_and_taken_back_when_it_answers() {
 }
 
 #[tokio::test]
-async fn a_request_that_a_silent_host_may_have_processed_is_not_repeated() {
+async fn does_not_retry_request_sent_to_unresponsive_host() {
     let network = Network::new();
     let (doomed, other) = (network.app(1), network.app(2));
     let site = Site::new(vec![route(HOST, &[&doomed, &other])]).await;
@@ -207,7 +207,7 @@ async fn a_request_that_a_silent_host_may_have_processed_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_host_that_is_alive_goes_on_serving() {
+async fn live_host_keeps_serving() {
     let network = Network::new();
     let site = Site::new(vec![route(HOST, &[&network.app(1)])]).await;
     until("the host answers", || is_silent(&site, 1) == Some(false)).await;

@@ -6,7 +6,7 @@ mod hosts;
 mod requests;
 mod streams;
 
-use crate::stage::*;
+use crate::fixture::*;
 use bytes::Bytes;
 use holdfast_edge::Config;
 use holdfast_types::{

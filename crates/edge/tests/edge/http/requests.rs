@@ -4,7 +4,7 @@ use super::*;
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 
 #[tokio::test]
-async fn each_request_on_one_connection_reaches_the_app_of_its_host_and_path() {
+async fn routes_each_request_on_connection_by_host_and_path() {
     let [a, api, b, any, secure] =
         [mirror(1).await, mirror(2).await, mirror(3).await, mirror(4).await, mirror(5).await];
     let site = Site::new(vec![
@@ -59,7 +59,7 @@ async fn a_connection_serves_only_the_hosts_of_its_certificate() {
 }
 
 #[tokio::test]
-async fn apps_learn_of_the_client_from_the_edge_alone() {
+async fn replaces_client_supplied_forwarding_headers() {
     let first = mirror(1).await;
     let second = Backend { version: HttpVersion::Http2, ..mirror(2).await };
     let site = Site::new(vec![route(HOST, &[&first]), route("b.shop.test", &[&second])]).await;
@@ -93,7 +93,7 @@ async fn apps_learn_of_the_client_from_the_edge_alone() {
 }
 
 #[tokio::test]
-async fn requests_get_the_form_that_http1_servers_expect() {
+async fn normalizes_requests_for_http1_upstreams() {
     let site = Site::new(vec![route(HOST, &[&mirror(1).await])]).await;
     let [_, mut client] = site.clients().await;
     let request = Request::post("https://a.shop.test/").header("cookie", "a=1").header("cookie", "b=2");
@@ -144,7 +144,7 @@ async fn apps_neither_get_nor_set_the_cookies_of_the_console() {
 }
 
 #[tokio::test]
-async fn names_of_servers_reach_no_app() {
+async fn server_hostnames_are_not_routed_to_apps() {
     let app = mirror(1).await;
     let site = Site::new(["*.shop.test", "one.shop.test/api"].map(|name| route(name, &[&app])).into()).await;
     let [mut client, _] = site.clients().await;
@@ -165,7 +165,7 @@ async fn names_of_servers_reach_no_app() {
 
 /// Each case is the plain form of a sentence of the RFC.
 #[tokio::test]
-async fn ambiguous_requests_are_refused_in_both_versions_and_reach_no_app() {
+async fn rejects_ambiguous_http1_and_http2_requests() {
     let (root, api) = (mirror(1).await, mirror(2).await);
     let site = Site::new(vec![route(HOST, &[&root]), route("a.shop.test/api", &[&api])]).await;
     let (get, post) = ("GET / HTTP/1.1\r\nHost: a.shop.test\r\n", "POST / HTTP/1.1\r\nHost: a.shop.test\r\n");
@@ -222,7 +222,7 @@ async fn ambiguous_requests_are_refused_in_both_versions_and_reach_no_app() {
 }
 
 #[tokio::test]
-async fn plain_http_is_redirected_unless_the_route_serves_it_and_hsts_is_for_https_only() {
+async fn redirects_http_by_default_and_sends_hsts_only_on_https() {
     let app = mirror(1).await;
     let mut both = route("b.shop.test", &[&app]);
     (both.http.redirect, both.http.hsts) = (false, Some(DurationMs::from_secs(300)));
@@ -244,7 +244,7 @@ async fn plain_http_is_redirected_unless_the_route_serves_it_and_hsts_is_for_htt
 }
 
 #[tokio::test]
-async fn a_taken_http_port_is_reported_and_bound_when_it_is_free_and_only_while_it_is_needed() {
+async fn reports_busy_http_port_and_binds_only_while_needed() {
     let other = std::net::TcpListener::bind(loopback(0)).expect("a free port");
     let address = other.local_addr().expect("bound");
     let site =

@@ -20,7 +20,7 @@ async fn echo(number: u128) -> Backend {
 }
 
 #[tokio::test]
-async fn each_piece_passes_in_both_directions_before_the_next_is_sent() {
+async fn streams_chunks_unbuffered_in_both_directions() {
     let second = Backend { version: HttpVersion::Http2, ..echo(2).await };
     let site = Site::new(vec![route(HOST, &[&echo(1).await]), route("b.shop.test", &[&second])]).await;
     for host in [HOST, "b.shop.test"] {

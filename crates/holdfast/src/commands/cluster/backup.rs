@@ -5,7 +5,7 @@
 
 use super::{offline::hex, setup::warn_without_master_key};
 use crate::{
-    args::when::time_of as parse_time,
+    args::time_spec::time_of as parse_time,
     commands::log::each_event,
     failure::Failure,
     output::{self, Form},
@@ -33,7 +33,7 @@ use std::{
 };
 
 /// How long a backup of a running server waits for the commit index to cover all durable entries.
-const COMMIT_NOTE_WAIT: DurationMs = DurationMs::from_secs(5);
+const COMMIT_INDEX_FLUSH_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// The command that separates the backups of several clusters.
 const REPAIR: &str = "holdfast cluster repair-backups --to PLACE --key-file KEY";
 
@@ -193,7 +193,7 @@ async fn wait_until_committed(dir: &Path) -> Result<Option<Index>, Failure> {
         found.map_err(|error| failed(&error, "holdfast log verify --data-dir DIR"))
     };
     let tail = position()?.tail.index;
-    let deadline = tokio::time::Instant::now() + COMMIT_NOTE_WAIT.into();
+    let deadline = tokio::time::Instant::now() + COMMIT_INDEX_FLUSH_TIMEOUT.into();
     while position()?.committed.index < tail {
         if tokio::time::Instant::now() > deadline {
             return Ok(Some(tail));

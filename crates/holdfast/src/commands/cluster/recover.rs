@@ -351,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_override_is_acknowledged_word_for_word() {
+    fn each_override_requires_exact_acknowledgement() {
         let typed = RISKS.map(|(_, text)| text.to_owned());
         assert!(check_acknowledgements(&typed).is_ok());
         assert!(check_acknowledgements(&typed[..1]).is_err_and(|failure| failure.exit == 5));

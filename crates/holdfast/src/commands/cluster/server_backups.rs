@@ -80,7 +80,7 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
     loop {
         // During a failover servers may not answer.
         let read = async || context.client.read(routes::CLUSTER, &[]).await;
-        let found = crate::commands::follow::persistently(read, deadline, &mut progress).await;
+        let found = crate::commands::write_progress::persistently(read, deadline, &mut progress).await;
         let status = match found {
             Ok(status) => status.backup.unwrap_or_default(),
             Err(Some(error)) => return Err(Failure::of_read(error)),
@@ -114,7 +114,7 @@ mod tests {
     use holdfast_types::{EventId, Timestamp};
 
     #[test]
-    fn what_is_known_of_backups_stands_in_a_few_lines() {
+    fn formats_backup_status_summary() {
         let (event, at) = (EventId::new(42), Timestamp::ZERO);
         let row = BackupRow { id: "a".into(), event, at, age_ms: 1500 };
         let archive = ArchiveRow { event, behind_events: 0, age_ms: 900 };

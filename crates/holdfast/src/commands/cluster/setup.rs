@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_listens_where_it_is_reached() {
+    fn derives_listen_address_from_peer_address() {
         let at = |peer| listen(peer).map(|address| address.to_string()).map_err(|failure| failure.exit);
         assert_eq!(at("10.0.0.1:7071"), Ok("10.0.0.1:7071".into()));
         assert_eq!(at("[::1]:7071"), Ok("[::1]:7071".into()));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_in_doubt_is_unknown_and_one_that_was_not_heard_is_not_executed() {
+    fn join_failure_maps_to_unknown_or_not_executed() {
         let exit = |error| join_failure(&error).exit;
         assert_eq!(exit(JoinError::Unclear("no answer".into())), 7);
         assert_eq!(exit(JoinError::NoAnswer("nobody is there".into())), 6);

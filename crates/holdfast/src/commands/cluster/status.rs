@@ -143,7 +143,7 @@ fn notes(status: &ClusterStatus) -> Vec<String> {
 mod tests {
     use super::*;
     use holdfast_api::PeerRefused;
-    use holdfast_types::{ByteSize, Epoch, EventId, Generation, NodeId, Term, Timestamp, history::Held};
+    use holdfast_types::{ByteSize, Epoch, EventId, Generation, NodeId, Term, Timestamp, plan_lineage::Held};
 
     fn row(id: u128, name: &str) -> MemberRow {
         MemberRow {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_each_member_stands_in_its_line() {
+    fn formats_one_status_line_per_member() {
         let one = MemberRow {
             leads: true,
             epoch: Some(Epoch::new(3)),

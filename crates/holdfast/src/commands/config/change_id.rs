@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_meant_by_the_end_of_its_id_or_by_being_the_only_one() {
+    fn resolves_change_by_id_suffix_or_as_only_one() {
         let open = [row(0x1ab, ChangeStage::Draft), row(0x2ab, ChangeStage::InReview)];
         let end = open[0].id.to_string().split_off(28);
         let other = open[1].id.to_string();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_approved_before_a_stricter_rule_waits_for_approvals_again() {
+    fn stricter_rule_returns_approved_change_to_review() {
         let short = ChangeRow { approvals: 1, needed: 2, ..row(1, ChangeStage::Approved) };
         assert_eq!(pick(std::slice::from_ref(&short), None, Purpose::Review).expect("one").id, short.id);
         let ready = [ChangeRow { approvals: 2, ..short }];
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_all_approvals_since_a_rule_was_lifted_can_be_published() {
+    fn relaxed_rule_makes_change_publishable() {
         let ready = [ChangeRow { approvals: 1, needed: 1, ..row(1, ChangeStage::InReview) }];
         assert_eq!(pick(&ready, None, Purpose::Publish).expect("one").id, ready[0].id);
         let short = [row(1, ChangeStage::InReview)];

@@ -9,12 +9,13 @@ use super::{
     rollout,
 };
 use crate::{
-    args::{YesArgs, when::When},
+    args::{YesArgs, time_spec::When},
     commands::{
         apply,
         confirm::{ConfirmArgs, OptionalReasonArgs},
-        delete, follow,
+        delete,
         write::Executed,
+        write_progress,
     },
     context::Context,
     failure::Failure,
@@ -135,7 +136,7 @@ pub async fn draft(context: &Context, args: DraftArgs) -> Result<(), Failure> {
     let done = context.write(routes::DRAFT, &[&context.org, &namespace], &request).await?;
     match done.receipt.result.change {
         Some(id) => print_draft(context, id, done, submit).await,
-        None => follow::print_receipt(context, done).await,
+        None => write_progress::print_receipt(context, done).await,
     }
 }
 
@@ -165,7 +166,7 @@ async fn print_draft(
     submit: bool,
 ) -> Result<(), Failure> {
     if !submit {
-        follow::print_receipt(context, drafted).await?;
+        write_progress::print_receipt(context, drafted).await?;
         next(context, &format!("holdfast config submit {id}"));
         return Ok(());
     }
@@ -315,7 +316,7 @@ async fn write<I: Serialize>(
     let (after, in_stages) = (done.receipt.event, rollout::has_started(&done));
     let mut events = done.receipt.events.iter().map(|event| event.kind.as_str());
     let in_review = events.any(|kind| ["change.submitted", "change.approved"].contains(&kind));
-    follow::print_receipt(context, done).await?;
+    write_progress::print_receipt(context, done).await?;
     if in_review && context.form.is_text() {
         suggest_review_step(context, change, after).await;
     }
@@ -431,9 +432,12 @@ pub async fn break_glass(
     reason: String,
     confirm: ConfirmArgs,
 ) -> Result<(), Failure> {
-    if reason.len() > limits::CONFIG_COMMENT {
-        let what =
-            format!("the reason has {} bytes, and the limit is {}", reason.len(), limits::CONFIG_COMMENT);
+    if reason.len() > limits::CONFIG_COMMENT_BYTES {
+        let what = format!(
+            "the reason has {} bytes, and the limit is {}",
+            reason.len(),
+            limits::CONFIG_COMMENT_BYTES
+        );
         return Err(Failure::usage(what, "use a shorter one"));
     }
     let change = change_id::find(context, Some(change), Purpose::Show).await?;

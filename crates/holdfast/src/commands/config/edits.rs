@@ -206,7 +206,7 @@ fn key_of(text: &str) -> Result<ConfigKey, Failure> {
 
 /// Reads a value from a file, or from standard input.
 pub fn file(path: &Path) -> Result<Vec<u8>, Failure> {
-    read_file(path, limits::CONFIG_VALUE as u64)
+    read_file(path, limits::CONFIG_VALUE_BYTES as u64)
 }
 
 /// Reads a file of at most `max` bytes, or standard input for `-`.
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_and_its_value_are_one_word_or_two() {
+    fn parses_key_and_value_as_one_or_two_args() {
         let one = vec![("db/pool".to_owned(), "a=b".to_owned())];
         assert_eq!(pairs(&["db/pool=a=b"]), Ok(one));
         assert_eq!(pairs(&["db/pool", "20"]), Ok(vec![("db/pool".to_owned(), "20".to_owned())]));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_was_typed_is_not_said_again() {
+    fn typed_secret_is_not_echoed() {
         let body = |kind| value::body(kind, b"hunter2").expect("a value");
         let edits = [("db/dsn", ValueKind::Secret), ("db/user", ValueKind::String)]
             .map(|(key, kind)| edit(&key.parse().expect("a key"), PutBody::Set(body(kind))));
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_expected_of_a_key_that_is_written() {
+    fn if_version_must_refer_to_an_edited_key() {
         let key: ConfigKey = "a".parse().expect("a key");
         let mut edits = vec![edit(&key, PutBody::Inherit)];
         let with = |key: Option<&str>| EditsArgs {

@@ -20,7 +20,7 @@ use crate::{
     context::Context, failure::Failure, files::replace::replace, output, roles::process::stop_with_parent,
 };
 use clap::{Args, ValueEnum as _};
-use holdfast_client::{Document, form};
+use holdfast_client::{Document, render};
 use holdfast_types::{DurationMs, limits};
 use rustix::process::{
     Pid, Resource, Signal, WaitOptions, getrlimit, kill_process, kill_process_group, test_kill_process_group,
@@ -133,7 +133,7 @@ struct Program {
 pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let text = Text::from_args(&args.text, args.to.as_deref())?;
     let subscription = Subscription::open(context, &args.follow, Kind::Service)?;
-    let deadline = context.deadline(limits::CLIENT_ANSWER);
+    let deadline = context.deadline(limits::CLIENT_RESPONSE_TIMEOUT);
     let mut document = subscription.first(Some(deadline)).await?.document;
     let refuse = |why: String| {
         Failure::usage(format!("{why}; the program was not started"), "correct what the message names")
@@ -181,7 +181,7 @@ fn input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<In
     let mut variables = if args.no_env {
         BTreeMap::new()
     } else {
-        form::variables(document).map_err(|error| error.to_string())?
+        render::variables(document).map_err(|error| error.to_string())?
     };
     variables.retain(|name, value| {
         let excluded = exclusion(args, name, value);
@@ -382,7 +382,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_has_room_for_so_many_variables_and_no_more() {
+    fn enforces_os_environment_size_limit() {
         let with = |count: usize| {
             let large = |nth: usize| (format!("V{nth}"), "x".repeat(100_000));
             check_size(&["server".into()], &(0..count).map(large).collect())
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn what_decides_which_code_runs_is_known_by_its_name() {
+    fn detects_code_loading_variables_by_name() {
         let steering = "PATH LD_PRELOAD ENV BASH_ENV NODE_OPTIONS PYTHONSTARTUP PERL5OPT GIT_SSH_COMMAND";
         assert_eq!(steering.split(' ').find(|name| !is_protected(name)), None);
         let others = "DB_POOL NODE_ENV GIT_BRANCH PATHS ENVIRONMENT PYTHONUNBUFFERED HOMEPAGE JAVA";

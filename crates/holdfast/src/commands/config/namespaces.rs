@@ -1,7 +1,7 @@
 //! `holdfast config namespaces`: namespaces and their settings.
 
 use crate::{
-    commands::{confirm::OptionalReasonArgs, delete, follow},
+    commands::{confirm::OptionalReasonArgs, delete, write_progress},
     context::Context,
     failure::Failure,
     output,
@@ -187,7 +187,7 @@ async fn create(context: &Context, path: NamespacePath, args: SettingsArgs) -> R
             None => failure,
         }
     })?;
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }
 
 async fn set(
@@ -215,5 +215,5 @@ async fn set(
             None => failure,
         }
     })?;
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }

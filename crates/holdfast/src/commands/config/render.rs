@@ -73,7 +73,7 @@ const RETRIED: &str = "it is retried";
 pub async fn run(context: &Context, args: RenderArgs) -> Result<(), Failure> {
     let text = Text::from_args(&args.text, Some(&args.to))?.expect("the arguments require one");
     let subscription = Subscription::open(context, &args.follow, Kind::Interactive)?;
-    let deadline = context.deadline(limits::CLIENT_ANSWER);
+    let deadline = context.deadline(limits::CLIENT_RESPONSE_TIMEOUT);
     let mut document = subscription.first(Some(deadline)).await?.document;
     let unchanged = format!("{} is unchanged", args.to.display());
     // At the start only the marker file knows whether the reader was notified.
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_is_not_told_of_other_quotes_around_the_same_values() {
+    fn quoting_only_change_does_not_notify() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("a.env");
         let args = args_for(&file, "true");
@@ -221,7 +221,7 @@ mod tests {
 
     /// Where no mark can be made, as in a directory that is not there.
     #[tokio::test]
-    async fn without_a_mark_a_reader_is_told_once_of_each_change() {
+    async fn notifies_once_per_change_without_marker_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("log");
         let args = args_for(&dir.path().join("none/a.env"), &format!("echo >> {}", log.display()));

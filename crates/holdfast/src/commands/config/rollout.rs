@@ -1,7 +1,7 @@
 //! Staged rollouts of releases, and the clients of a namespace.
 
 use crate::{
-    commands::{follow, write::Executed},
+    commands::{write::Executed, write_progress},
     context::Context,
     failure::Failure,
     output,
@@ -69,7 +69,7 @@ pub async fn run(context: &Context, verb: RolloutVerb) -> Result<(), Failure> {
         RolloutVerb::Stages { namespace, stages, .. } => {
             let request = StagesRequest { stages };
             let done = context.write(routes::CONFIG_STAGES, &[&context.org, &namespace], &request).await?;
-            return follow::print_receipt(context, done).await;
+            return write_progress::print_receipt(context, done).await;
         }
         RolloutVerb::Promote { namespace, all } => {
             (namespace, if all { RolloutAct::Finish } else { RolloutAct::Promote }, String::new())
@@ -85,7 +85,7 @@ pub async fn run(context: &Context, verb: RolloutVerb) -> Result<(), Failure> {
     // The server refuses if the rollout has changed meanwhile.
     let request = RolloutRequest { act, release: rollout.release, stage: Some(rollout.stage), why };
     let done = context.write(routes::CONFIG_ROLLOUT_STEP, &[&context.org, &namespace], &request).await?;
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }
 
 async fn read(context: &Context, namespace: &NamespacePath) -> Result<RolloutAnswer, Failure> {

@@ -18,9 +18,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The first wait before a file is written again, or its reader notified again, after that failed; doubles each time,
 /// up to `CONFIG_RETRY_MAX`.
-const CONFIG_AGAIN: DurationMs = DurationMs::from_secs(1);
+const CONFIG_FILE_RETRY_DELAY: DurationMs = DurationMs::from_secs(1);
 /// How long a program has to run before `config exec` reports it healthy.
-const CONFIG_PROVEN: DurationMs = DurationMs::from_secs(10);
+const CONFIG_EXEC_MIN_HEALTHY_TIME: DurationMs = DurationMs::from_secs(10);
 
 /// The options of a client of configuration.
 #[derive(Clone, Debug, Args)]
@@ -113,7 +113,7 @@ impl Subscription {
             prefix: args.prefix.clone(),
             client: args.client_id.clone().or_else(host_name),
             stays: kind == Kind::Service,
-            quiet: if kind == Kind::Service { CONFIG_PROVEN } else { DurationMs::from_ms(0) },
+            quiet: if kind == Kind::Service { CONFIG_EXEC_MIN_HEALTHY_TIME } else { DurationMs::from_ms(0) },
             cache,
             bootstrap: args.bootstrap.clone(),
             stale_after: args.stale_after,
@@ -150,7 +150,7 @@ impl Subscription {
             refusals.record(known.trouble.as_ref());
             known.source == Source::Live || refusals.by_all(self.servers)
         });
-        let _late = timeout(limits::CONFIG_START.into(), soon).await;
+        let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), soon).await;
         let mut is_settled = |known: &Known| {
             refusals.record(known.trouble.as_ref());
             known.source != Source::Nothing || (refusal(known).is_some() && refusals.by_all_reachable())
@@ -221,7 +221,7 @@ impl Subscription {
 impl FailedUpdate {
     /// The delay before it is retried, unless there are newer values.
     fn delay(&self) -> Duration {
-        let doubled = CONFIG_AGAIN.as_ms() << self.retries.min(16);
+        let doubled = CONFIG_FILE_RETRY_DELAY.as_ms() << self.retries.min(16);
         Duration::from_millis(doubled.min(limits::CONFIG_RETRY_MAX.as_ms()))
     }
 }
@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_server_that_says_no_is_not_believed_before_the_others_say_it_too() {
+    fn rejection_needs_confirmation_by_other_servers() {
         let answer = |server: &str, code: Option<Code>| {
             let refusal = code.map(|code| Box::new(Problem::new(code, "no")));
             Arc::new(Trouble { server: server.to_owned(), why: "no".to_owned(), refusal })
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_down_does_not_keep_the_others_from_being_believed_in_the_end() {
+    fn down_server_does_not_block_rejection_forever() {
         let mut refusals = Refusals::default();
         let mut hear = |server: &str, refusal: Option<Box<Problem>>| {
             let trouble = Trouble { server: server.to_owned(), why: "no".to_owned(), refusal };
@@ -340,14 +340,14 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_tried_again_after_pauses_that_grow_to_a_bound() {
+    fn retries_with_capped_backoff() {
         let delay = |retries| FailedUpdate { why: "no".to_owned(), retries }.delay();
         assert_eq!([0, 1, 2].map(delay), [1, 2, 4].map(Duration::from_secs));
         assert_eq!([4, 99].map(delay), [Duration::from(limits::CONFIG_RETRY_MAX); 2]);
     }
 
     #[test]
-    fn copies_of_two_clusters_are_apart_though_their_namespaces_are_called_the_same() {
+    fn caches_are_separate_per_cluster() {
         let pin = format!("sha256={}", "ab".repeat(32));
         let one = cluster_of(&format!("https://10.0.0.1:7070#{pin}"));
         assert_eq!(one, cluster_of(&format!("https://10.0.0.2:7070#{pin}")), "another member of the same");

@@ -4,7 +4,7 @@ use crate::{failure::Failure, files::directory};
 use clap::Args;
 use holdfast_client::{
     Document,
-    form::{self, Format, Keys},
+    render::{self, Format, Keys},
 };
 use holdfast_types::ValueKind;
 use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig, value::Serde};
@@ -86,7 +86,7 @@ impl Text {
     pub fn render(&self, document: &Document) -> Result<String, String> {
         match self {
             Self::Form(format, keys) => {
-                let written = form::write(document, *format, *keys).map_err(|error| error.to_string())?;
+                let written = render::write(document, *format, *keys).map_err(|error| error.to_string())?;
                 for lost in written.lost() {
                     crate::output::note(&format!(
                         "note: {lost}; use --format json or holdfast config exec for them"
@@ -98,7 +98,7 @@ impl Text {
                 let template = parsed.get_template(name).expect("it was added under this name");
                 let (event, release) = (document.event, document.release);
                 // Secrets are not `none` but undefined: a file must not have `none` as a password.
-                let mut values = form::json(document);
+                let mut values = render::json(document);
                 let secrets = document.values.iter().filter(|(_, row)| row.kind == ValueKind::Secret);
                 let secrets = secrets.filter_map(|(key, _)| values.remove(key.as_str())).count();
                 let known = json!({"values": values, "event": event, "release": release});
@@ -149,7 +149,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_template_has_the_values_and_is_wrong_with_its_line() {
+    fn renders_values_and_reports_error_line() {
         let dir = tempfile::tempdir().expect("a directory");
         let values = document(&[("db/host", json!("<h>")), ("ports", json!([1, 2]))]);
         let text = "{{ values['db/host'] }}\n{% for p in values.ports %}{{ p }};{% endfor %}\n";

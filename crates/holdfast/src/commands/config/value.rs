@@ -43,7 +43,7 @@ mod tests {
     use holdfast_api::display::Side;
 
     #[test]
-    fn what_detect_kind_something_is_written_back_as_it_was() {
+    fn detected_types_round_trip() {
         for (typed, kind) in [
             ("20", ValueKind::Number),
             ("-1.5", ValueKind::Number),

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_said_to_be_one() {
+    fn secret_value_is_shown_as_placeholder() {
         let row = ValueRow {
             key: "db/password".parse().expect("a key"),
             kind: ValueKind::Secret,

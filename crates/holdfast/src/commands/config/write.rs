@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     args::YesArgs,
-    commands::{apply::confirm, confirm::quoted, follow, write::Executed},
+    commands::{apply::confirm, confirm::quoted, write::Executed, write_progress},
     context::Context,
     failure::Failure,
     output,
@@ -125,7 +125,7 @@ async fn send(
 /// Prints the receipt, and how to follow a rollout.
 async fn print_release(context: &Context, namespace: &NamespacePath, done: Executed) -> Result<(), Failure> {
     let in_stages = rollout::has_started(&done);
-    follow::print_receipt(context, done).await?;
+    write_progress::print_receipt(context, done).await?;
     if in_stages {
         next(context, &format!("holdfast config rollout show {namespace}"));
     }

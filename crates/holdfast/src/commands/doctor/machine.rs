@@ -109,7 +109,7 @@ fn disk(data_dir: &Path) -> Finding {
 fn judge_space(free: u64, usable: u64, there: &Path, next: String) -> Finding {
     let gibibytes = |bytes: u64| bytes as f64 / f64::from(1 << 30);
     let what = format!("{:.1} of {:.1} GiB free at {}", gibibytes(free), gibibytes(usable), there.display());
-    let is_short = free < usable / FREE_PART || free < limits::DISK_SHORT.bytes();
+    let is_short = free < usable / FREE_PART || free < limits::DISK_LOW_FREE_BYTES.bytes();
     Finding::judge("disk", is_short, what, &next)
 }
 
@@ -149,7 +149,7 @@ fn probe(port: u16) -> Port {
         stream.set_read_timeout(Some(PORT_ANSWER))?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
         let mut answer = Vec::new();
-        stream.take(limits::METRICS_REQUEST as u64).read_to_end(&mut answer)?;
+        stream.take(limits::METRICS_REQUEST_BYTES as u64).read_to_end(&mut answer)?;
         Ok(String::from_utf8_lossy(&answer).into_owned())
     };
     if metrics().is_ok_and(|answer| answer.contains("# HELP holdfast_")) { Port::Ours } else { Port::Foreign }
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn control_groups_are_told_from_none() {
+    fn detects_missing_cgroups() {
         let dir = tempfile::tempdir().expect("a directory");
         assert_eq!(cgroups(dir.path()).verdict, Verdict::Attention);
         std::fs::write(dir.path().join("cgroup.controllers"), "cpu io memory pids\n").expect("written");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_another_program_wants_attention() {
+    fn warns_about_port_used_by_another_program() {
         let other = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = other.local_addr().expect("bound").port();
         let answering = std::thread::spawn(move || drop(other.accept()));

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_wants_attention_names_its_command() {
+    fn warnings_include_fix_command() {
         let findings = [
             Finding::ok("disk", "3.0Gi of 9.0Gi free"),
             Finding::attention("clock", "4s behind the server's", "timedatectl"),

@@ -14,7 +14,7 @@ use holdfast_types::{DurationMs, Timestamp, limits};
 use std::{collections::BTreeSet, net::SocketAddr};
 
 /// The maximum clock difference: leases are measured in seconds.
-const CLOCK_OFF: DurationMs = DurationMs::from_secs(2);
+const CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(2);
 /// Shows whether the clock is synchronized.
 const SET_CLOCK: &str = "timedatectl, on the machine whose clock is wrong; see docs/runbooks/clock-wrong.md";
 /// A token that expires sooner needs attention; one with a short lifetime only in the last quarter of it.
@@ -85,7 +85,7 @@ fn permitted<T>(
 /// Compares the clocks; the server's was read between `began` and `ended`.
 fn clock(server: Timestamp, began: Timestamp, ended: Timestamp) -> Finding {
     let (behind, ahead) = (server.since(ended), began.since(server));
-    if behind.max(ahead) <= CLOCK_OFF {
+    if behind.max(ahead) <= CLOCK_SKEW_MAX {
         return Finding::ok("clock", "agrees with the server's");
     }
     let (by, how) = if behind > ahead { (behind, "behind") } else { (ahead, "ahead of") };
@@ -114,7 +114,7 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
         findings.push(Finding::attention("members", "there is no leader with a quorum", STATUS));
     }
     for row in &status.members {
-        let is_off = row.clock_ahead_ms.is_some_and(|ms| ms.unsigned_abs() > limits::CLOCK_OFF.as_ms());
+        let is_off = row.clock_ahead_ms.is_some_and(|ms| ms.unsigned_abs() > limits::CLOCK_SKEW_MAX.as_ms());
         let (what, next) = match &row.trouble {
             Some(trouble) => (format!(": {trouble}"), if is_off { SET_CLOCK } else { STATUS }),
             None if row.short_of_space => (" is short of disk space".to_owned(), STATUS),
@@ -259,7 +259,7 @@ mod tests {
     use super::{super::Verdict, *};
 
     #[test]
-    fn a_clock_is_judged_by_when_it_can_have_been_read() {
+    fn clock_skew_check_allows_for_round_trip_time() {
         let at = Timestamp::from_ms;
         let verdict = |server| clock(at(server), at(100_000), at(103_000)).verdict;
         assert_eq!(verdict(101_000), Verdict::Ok);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_wants_attention_near_the_end_of_its_own_life() {
+    fn warns_when_token_nears_expiry() {
         let (hour, made) = (3_600_000, 1_000_000_000);
         let verdict = |life: u64, after: u64| {
             let who = Whoami {
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn backups_that_fail_or_are_old_want_attention() {
+    fn warns_about_failing_or_stale_backups() {
         let made = |age_ms| holdfast_api::BackupRow {
             id: "b".into(),
             event: holdfast_types::EventId::new(7),

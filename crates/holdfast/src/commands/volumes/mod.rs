@@ -9,7 +9,7 @@ mod tasks;
 use super::{
     WAIT_DEFAULT,
     confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
-    follow,
+    write_progress,
 };
 use crate::{
     args::OptionalVerb,
@@ -127,18 +127,18 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             let done =
                 context.write(routes::VOLUME_GROW, &target.path(), &VolumeGrowRequest { size }).await?;
             context.form.note(&format!("whether it has grown: {}", target.command("show")));
-            follow::print_receipt(context, done).await
+            write_progress::print_receipt(context, done).await
         }
         VolumesVerb::Attach { volume, process, path } => {
             let (target, request) = (target(volume)?, VolumeAttachRequest { process, path });
             let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
             context.form.note("add it to the manifest too: the next apply without it detaches it");
-            follow::finish(context, Some(&target.place), done).await
+            write_progress::finish(context, Some(&target.place), done).await
         }
         VolumesVerb::Detach(volume) => {
             let target = target(volume)?;
             let done = context.write(routes::VOLUME_DETACH, &target.path(), &()).await?;
-            follow::finish(context, Some(&target.place), done).await
+            write_progress::finish(context, Some(&target.place), done).await
         }
         VolumesVerb::Snapshot { volume, delete } => {
             tasks::run(&target(volume)?, delete.map_or(Task::Snapshot, Task::DeleteSnapshot)).await
@@ -162,7 +162,7 @@ async fn create(context: &Context, request: VolumeRequest) -> Result<(), Failure
     let target = Target::new(context, request.name.to_string())?;
     let done = context.write(routes::VOLUME_CREATE, &target.place.names(), &request).await?;
     let (event, wait) = (done.receipt.event, context.wait);
-    follow::print_receipt(context, done).await?;
+    write_progress::print_receipt(context, done).await?;
     if wait { target.until_made(event).await } else { Ok(()) }
 }
 
@@ -208,7 +208,7 @@ impl<'a> Target<'a> {
         let mut progress = Progress::new(self.context.form);
         let look = async || client.read(routes::VOLUME, &self.path()).await;
         let why = loop {
-            let row = match follow::persistently(&look, deadline, &mut progress).await {
+            let row = match write_progress::persistently(&look, deadline, &mut progress).await {
                 Ok(row) => row,
                 Err(error) => break error.map_or("no answer".to_owned(), |error| error.to_string()),
             };

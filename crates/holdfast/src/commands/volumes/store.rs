@@ -3,7 +3,7 @@
 use crate::{
     commands::{
         confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
-        follow,
+        write_progress,
     },
     context::Context,
     failure::Failure,
@@ -81,12 +81,12 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
             "the answer was lost; if it had a new password, set one of your own with --password-file",
         );
     }
-    follow::print_receipt(context, done).await
+    write_progress::print_receipt(context, done).await
 }
 
 fn password_in(file: &Path) -> Result<SecretText, Failure> {
     let mut text = String::new();
-    let most = limits::REGISTRY_SECRET as u64 + 2;
+    let most = limits::REGISTRY_SECRET_BYTES as u64 + 2;
     std::fs::File::open(file).and_then(|file| file.take(most).read_to_string(&mut text)).map_err(
         |error| Failure::usage(format!("{}: {error}", file.display()), "name a file with the password"),
     )?;

@@ -1,7 +1,7 @@
 //! `volumes snapshot`, `backup` and `verify`: tasks that a volume's agent carries out.
 
 use super::{Target, executed};
-use crate::{commands::follow, failure::Failure};
+use crate::{commands::write_progress, failure::Failure};
 use holdfast_api::{Code, VolumeRow, VolumeTaskRequest, rounded_duration, rounded_size, routes};
 use holdfast_types::volume::{Task, TaskResult};
 use serde_json::json;
@@ -11,7 +11,7 @@ pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> 
     let context = target.context;
     let done = context.write(routes::VOLUME_TASK, &target.path(), &VolumeTaskRequest { task }).await?;
     let Some(number) = done.receipt.result.task.filter(|_| context.wait) else {
-        follow::print_receipt(context, done).await?;
+        write_progress::print_receipt(context, done).await?;
         let what = "it was requested; the answer was lost, so its result is not known".to_owned();
         return if context.wait {
             Err(executed(Code::StillGoing, what, target.command("show")))

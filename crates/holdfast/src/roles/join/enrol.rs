@@ -126,7 +126,7 @@ async fn check_server(servers: &[String], within: std::time::Duration) -> Result
                 let Some(at) = version.at else { return Ok(()) };
                 let (behind, ahead) = (at.since(holdfast_rt::SystemClock.now()), began.since(at));
                 let (by, how) = if behind > ahead { (behind, "behind") } else { (ahead, "ahead of") };
-                if by <= limits::CLOCK_OFF {
+                if by <= limits::CLOCK_SKEW_MAX {
                     return Ok(());
                 }
                 let what = format!("this machine's clock is {} {how} the server's", span(by.roughly()));

@@ -31,7 +31,7 @@ use holdfast_types::{ByteSize, DurationMs, LabelValue, Name, limits, plan::NodeR
 use std::{ffi::OsString, net::SocketAddr, os::unix::process::CommandExt as _, path::Path, process::Command};
 
 /// How long `holdfast join` waits until the node is ready.
-const JOIN_READY: DurationMs = DurationMs::from_secs(60);
+const JOIN_READY_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 /// The variable that can hold the token.
 const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
 /// The maximum size of a token on standard input.
@@ -190,7 +190,7 @@ impl Join<'_> {
         // Deployed apps need no server, so the service has started without one.
         sd_notify::ready("running; apps keep running when this service stops");
         let report = async {
-            match ready::wait(&identity, &self.machine.data_dir, JOIN_READY).await {
+            match ready::wait(&identity, &self.machine.data_dir, JOIN_READY_TIMEOUT).await {
                 Ok(node) => output::notes(&ready::text(&node)),
                 Err(failure) => tracing::warn!("{}; deployed apps need no server", failure.problem.detail),
             }

@@ -11,9 +11,9 @@ use std::{path::Path, time::Duration};
 use tokio::time::Instant;
 
 /// How long it then waits for the links to other hosts, of which some may be down.
-const JOIN_LINKS: DurationMs = DurationMs::from_secs(10);
+const JOIN_LINKS_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 
-/// Waits until all roles of the node send heartbeats, and then for up to [`JOIN_LINKS`] until its links to other
+/// Waits until all roles of the node send heartbeats, and then for up to [`JOIN_LINKS_TIMEOUT`] until its links to other
 /// hosts are up. A host that is down keeps no other from joining.
 pub(super) async fn wait(
     identity: &Identity,
@@ -35,7 +35,7 @@ pub(super) async fn wait(
                 why = format!("it is {}", node.state);
             }
             Ok(node) => {
-                let by = *links_by.get_or_insert(Instant::now() + Duration::from(JOIN_LINKS));
+                let by = *links_by.get_or_insert(Instant::now() + Duration::from(JOIN_LINKS_TIMEOUT));
                 // A link is listed once it was probed.
                 let is_linked = !node.links.is_empty() && node.links.iter().all(Link::is_up);
                 if is_linked || node.overlay_error.is_some() || Instant::now() >= by.min(deadline) {

@@ -3,7 +3,7 @@
 //! The package starts `holdfast.service`, a cluster of one machine, which holds the same ports. It is turned off only if
 //! it was never used, and only after the enrolment has succeeded. Its data stays: the node has a directory of its own.
 
-use super::{JOIN_READY, Join, enrol, ready};
+use super::{JOIN_READY_TIMEOUT, Join, enrol, ready};
 use crate::{
     args::{Cli, Global},
     context::{Context, DEFAULT_SERVER},
@@ -96,7 +96,7 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
     }
     systemctl(&["enable", UNIT])?;
     systemctl(&["restart", UNIT])?;
-    let within = join.global.timeout.unwrap_or(JOIN_READY);
+    let within = join.global.timeout.unwrap_or(JOIN_READY_TIMEOUT);
     let node = ready::wait(&identity, &join.machine.data_dir, within).await?;
     join.global.form().print(&node, || output::raw(format!("{}\n", ready::text(&node)).as_bytes()));
     Ok(())

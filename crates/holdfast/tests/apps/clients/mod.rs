@@ -28,7 +28,7 @@ struct Shop {
 }
 
 #[test]
-fn two_apps_under_one_certificate_answer_for_themselves() {
+fn apps_sharing_certificate_are_routed_separately() {
     let dir = roomy().expect("a directory");
     let mut shop = Shop::start(dir.path()).expect("it starts");
     let steps: [(&str, Step); 8] = [
@@ -131,16 +131,20 @@ fn the_doctor_names_a_shared_certificate_and_a_taken_port(shop: &Shop) -> Outcom
     let port = shop.platform.http_port();
     let other_program = TcpListener::bind(("127.0.0.1", port)).expect("free without an HTTP route");
     shop.deploy("alpha", "passthrough", PASSTHROUGH)?;
-    shop.says(&["doctor"], |said| said.contains("ok         routes    1 in this org"))?;
+    shop.says(&["doctor"], |output| output.contains("ok         routes    1 in this org"))?;
     shop.deploy("beta", "beta", HTTP)?;
     shop.platform.cli(&["certs", "upload", "--cert", "cert.pem", "--key", "key.pem"])?.executed()?;
     let covers =
         "tls alpha.shop.test of alpha/prod: its certificate also covers beta.shop.test of beta/prod:";
-    let said = shop.says(&["doctor"], |said| said.contains(covers) && said.contains(&format!(":{port}")))?;
-    assert!(said.contains("mode = \"http\"") && said.matches("attention  routes").count() == 2, "{said}");
+    let output =
+        shop.says(&["doctor"], |output| output.contains(covers) && output.contains(&format!(":{port}")))?;
+    assert!(
+        output.contains("mode = \"http\"") && output.matches("attention  routes").count() == 2,
+        "{output}"
+    );
     wait_for("HTTPS without the port", SOON, || shop.curl(&["--fail", &shop.url("beta", "/")]).ok())?;
     drop(other_program);
-    shop.says(&["doctor"], |said| !said.contains(&format!(":{port}"))).map(drop)
+    shop.says(&["doctor"], |output| !output.contains(&format!(":{port}"))).map(drop)
 }
 
 fn a_host_goes_from_passthrough_to_http(shop: &Shop) -> Outcome {
@@ -157,35 +161,35 @@ fn a_host_goes_from_passthrough_to_http(shop: &Shop) -> Outcome {
     answers.push(ask());
     answers.dedup();
     assert_eq!(answers, ["passthrough at alpha.shop.test by 1.1", "alpha at alpha.shop.test by 2"]);
-    shop.says(&["doctor"], |said| said.contains("ok         routes    6 in this org")).map(drop)
+    shop.says(&["doctor"], |output| output.contains("ok         routes    6 in this org")).map(drop)
 }
 
 fn curl_is_answered_in_both_versions_and_redirected(shop: &Shop) -> Outcome {
     let [alpha, beta] = ["alpha", "beta"].map(|app| shop.url(app, "/"));
     for version in ["1.1", "2"] {
         let flag = format!("--http{version}");
-        let said =
+        let output =
             shop.curl(&[&flag, "-w", " by %{http_version}, %{num_connects} new\n", &alpha, &beta, &alpha])?;
         let line = |(app, new)| format!("{app} at {app}.shop.test by {version}, {new} new\n");
-        assert_eq!(said, [("alpha", 1), ("beta", 1), ("alpha", 0)].map(line).concat());
+        assert_eq!(output, [("alpha", 1), ("beta", 1), ("alpha", 0)].map(line).concat());
         assert_eq!(shop.curl(&[&flag, "-H", "Host: beta.shop.test", &alpha])?, "beta at beta.shop.test");
     }
     let plain = format!("http://beta.shop.test:{}/cart?item=1", shop.platform.http_port());
-    let said = shop.curl(&["--location", "-w", " from %{url_effective}", &plain])?;
-    assert_eq!(said, format!("beta at beta.shop.test from {}", shop.url("beta", "/cart?item=1")));
+    let output = shop.curl(&["--location", "-w", " from %{url_effective}", &plain])?;
+    assert_eq!(output, format!("beta at beta.shop.test from {}", shop.url("beta", "/cart?item=1")));
     Ok(())
 }
 
 fn calls_and_messages_pass_one_by_one(shop: &Shop) -> Outcome {
     let port = shop.platform.tls_port().to_string();
-    let said = run(shop.platform.program("/usr/bin/python3").args([
+    let output = run(shop.platform.program("/usr/bin/python3").args([
         "-c",
         include_str!("client.py"),
         &port,
         "ca.pem",
     ]))?;
     let lines = "APP unary\nAPP one\nAPP two\n[] OK\nfirst\nNOT_FOUND no such order 7\nUNIMPLEMENTED\nAPP text\nclosed 1000\n";
-    assert_eq!(said, ["alpha", "beta"].map(|app| lines.replace("APP", app)).concat());
+    assert_eq!(output, ["alpha", "beta"].map(|app| lines.replace("APP", app)).concat());
     Ok(())
 }
 
@@ -193,10 +197,10 @@ fn no_request_fails_during_a_deploy(shop: &Shop) -> Outcome {
     let (url, edge) =
         (shop.url("beta", "/load"), format!("--connect-to=127.0.0.1:{}", shop.platform.tls_port()));
     let load = |version: &[&str]| {
-        let said = run(Command::new("h2load")
+        let output = run(Command::new("h2load")
             .args(["-n", "400", "-c", "2", "-N", "30", &edge, &url])
             .args(version))?;
-        assert!(said.contains("400 succeeded, 0 failed") && said.contains("400 2xx"), "{said}");
+        assert!(output.contains("400 succeeded, 0 failed") && output.contains("400 2xx"), "{output}");
         Ok::<_, Failure>(())
     };
     let before: Vec<String> = shop.platform.running().into_iter().map(|one| one.instance).collect();
@@ -224,9 +228,11 @@ fn ports_that_speak_something_else_are_noted(shop: &Shop) -> Outcome {
         "needs plain HTTP/1.1 at port 8443, and the app speaks TLS",
         "needs TLS at port 50051, and the app speaks plain HTTP/2: its clients get no answer; set mode = \"http\"",
     ];
-    shop.says(&["status", "--app", "wrong"], |said| notes.iter().all(|note| said.contains(note)))?;
-    shop.says(&["status", "--app", "alpha"], |said| said.contains("alpha") && !said.contains("the route"))
-        .map(drop)
+    shop.says(&["status", "--app", "wrong"], |output| notes.iter().all(|note| output.contains(note)))?;
+    shop.says(&["status", "--app", "alpha"], |output| {
+        output.contains("alpha") && !output.contains("the route")
+    })
+    .map(drop)
 }
 
 fn requests_are_in_the_log_of_their_app(shop: &Shop) -> Outcome {
@@ -245,7 +251,7 @@ fn requests_are_in_the_log_of_their_app(shop: &Shop) -> Outcome {
         row["stream"] == "access" && row["line"].as_str().is_some_and(|line| line.contains("/logged")),
         "{row}"
     );
-    shop.says(&["logs", "--app", "beta", "--previous"], |said| said.contains("/load")).map(drop)
+    shop.says(&["logs", "--app", "beta", "--previous"], |output| output.contains("/load")).map(drop)
 }
 
 fn requests_are_logged_without_server_and_across_a_restart_of_the_agent(shop: &mut Shop) -> Outcome {

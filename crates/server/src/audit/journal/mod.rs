@@ -35,7 +35,7 @@ use std::{
 /// One segment of the journal; past that it is sealed and a new one begins.
 const JOURNAL_SEGMENT: u64 = 4 << 20;
 /// Lines of the journal that are kept in memory for readers.
-pub(super) const JOURNAL_RECENT: usize = 512;
+pub(super) const JOURNAL_CACHED_LINES_MAX: usize = 512;
 /// See `JOURNAL_PAGE`.
 const JOURNAL_PAGE_BYTES: usize = 1 << 20;
 
@@ -332,7 +332,7 @@ impl Journal {
         (end.length, end.is_broken, end.unrecorded) = (length, false, None);
         (end.entries, end.chain) = (seq, chain);
         end.recent.extend(entries);
-        while end.recent.len() > JOURNAL_RECENT {
+        while end.recent.len() > JOURNAL_CACHED_LINES_MAX {
             end.recent.pop_front();
         }
         // The head file only helps the next start; a durable line is not refused for it.

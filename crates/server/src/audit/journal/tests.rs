@@ -35,7 +35,7 @@ fn acts(disk: &Arc<dyn Disk>) -> Vec<String> {
 }
 
 #[test]
-fn entries_are_chained_and_go_on_after_a_restart() {
+fn entry_chain_continues_after_restart() {
     let (_, disk) = disk(1);
     assert_eq!(Journal::verify(disk.as_ref(), Path::new(DIR)).expect("none yet"), Verified::default());
     let (journal, found) = open(&disk);
@@ -50,7 +50,7 @@ fn entries_are_chained_and_go_on_after_a_restart() {
 }
 
 #[test]
-fn whatever_is_changed_in_it_is_noticed() {
+fn detects_any_tampering() {
     let (sim, disk) = disk(1);
     let (journal, _) = open(&disk);
     for act in ["one", "two", "three"] {
@@ -79,7 +79,7 @@ fn whatever_is_changed_in_it_is_noticed() {
 }
 
 #[test]
-fn a_crash_tears_only_what_was_not_acknowledged() {
+fn crash_tears_only_unacknowledged_entries() {
     let mut torn = 0;
     for seed in 0..200 {
         let (sim, disk) = disk(seed);
@@ -102,7 +102,7 @@ fn a_crash_tears_only_what_was_not_acknowledged() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_a_failed_sync_ends_it() {
+fn full_disk_rejects_append_and_failed_sync_stops_journal() {
     let (sim, disk) = disk(1);
     let (journal, _) = open(&disk);
     journal.append(Timestamp::from_ms(1), SEEN, note("one")).expect("written");
@@ -113,7 +113,7 @@ fn a_full_disk_refuses_and_a_failed_sync_ends_it() {
 }
 
 #[test]
-fn after_a_failed_sync_it_goes_on_behind_what_was_durable_as_soon_as_the_disk_does() {
+fn resumes_from_last_durable_entry_after_failed_sync() {
     for seed in 0..50 {
         let (sim, disk) = disk(seed);
         let (journal, _) = open(&disk);
@@ -132,7 +132,7 @@ fn after_a_failed_sync_it_goes_on_behind_what_was_durable_as_soon_as_the_disk_do
 }
 
 #[test]
-fn sealing_that_fails_at_any_step_is_gone_on_with() {
+fn sealing_resumes_after_failure_at_any_step() {
     let mut failed = 0;
     for step in 1..10 {
         let (sim, disk) = disk(step);
@@ -155,7 +155,7 @@ fn sealing_that_fails_at_any_step_is_gone_on_with() {
 }
 
 #[test]
-fn what_is_sealed_while_it_is_read_is_read_too() {
+fn read_includes_concurrently_sealed_segments() {
     let (_, disk) = disk(1);
     let (journal, _) = open(&disk);
     // More than one segment takes.
@@ -184,7 +184,7 @@ fn what_is_sealed_while_it_is_read_is_read_too() {
 }
 
 #[test]
-fn what_a_start_cuts_off_is_told_by_the_next_line() {
+fn startup_truncation_is_recorded_in_next_entry() {
     let (sim, disk) = disk(1);
     let (journal, _) = open(&disk);
     for act in ["one", "two", "three"] {
@@ -201,16 +201,16 @@ fn what_a_start_cuts_off_is_told_by_the_next_line() {
     sim.set_capacity(None);
     assert_eq!(journal.append(Timestamp::from_ms(3), SEEN, note("after")).expect("written"), 5);
     journal.append(Timestamp::from_ms(4), SEEN, note("on")).expect("written");
-    let mut told = Vec::new();
-    Journal::read(disk.as_ref(), Path::new(DIR), |entry| told.push((entry.ended, entry.reason)))
+    let mut entries = Vec::new();
+    Journal::read(disk.as_ref(), Path::new(DIR), |entry| entries.push((entry.ended, entry.reason)))
         .expect("sound");
-    let lost: Vec<_> = told.iter().filter(|(kind, _)| *kind == AuditType::Lost).collect();
-    assert_eq!(lost, [&told[3]], "{told:?}");
-    assert!(told[3].1.starts_with("70 bytes behind line 3 were torn"), "{}", told[3].1);
+    let lost: Vec<_> = entries.iter().filter(|(kind, _)| *kind == AuditType::Lost).collect();
+    assert_eq!(lost, [&entries[3]], "{entries:?}");
+    assert!(entries[3].1.starts_with("70 bytes behind line 3 were torn"), "{}", entries[3].1);
 }
 
 #[test]
-fn a_long_text_is_cut_and_says_so() {
+fn long_text_is_truncated_and_marked() {
     let (_, disk) = disk(1);
     let (journal, _) = open(&disk);
     let long = Note { reason: "ü".repeat(JOURNAL_TEXT), ..note("one") };
@@ -229,7 +229,7 @@ fn fill(journal: &Journal, upto: u64) {
 }
 
 #[test]
-fn segments_are_sealed_and_the_chain_goes_on_over_them() {
+fn chain_continues_across_sealed_segments() {
     let (sim, disk) = disk(1);
     let (journal, _) = open(&disk);
     fill(&journal, 40_000);
@@ -305,7 +305,7 @@ fn a_crash_at_any_step_of_sealing_loses_nothing() {
 }
 
 #[test]
-fn lines_that_became_durable_together_are_torn_together_and_no_others() {
+fn torn_write_affects_only_its_own_sync_batch() {
     let mut torn = 0;
     for seed in 0..200 {
         let (sim, disk) = disk(seed);
@@ -330,7 +330,7 @@ fn lines_that_became_durable_together_are_torn_together_and_no_others() {
 }
 
 #[test]
-fn lines_of_the_first_shape_are_read_verified_and_gone_on_with() {
+fn v1_entries_are_read_verified_and_appended_to() {
     let old = include_bytes!("../../../tests/compat/journal-v1.jsonl");
     let (sim, disk) = disk(1);
     disk.create_dir(&dir_in(Path::new(DIR))).expect("a directory");

@@ -22,7 +22,7 @@ fn journal(of_bob: u64) -> Arc<Journal> {
 }
 
 #[test]
-fn that_earlier_lines_were_not_looked_at_is_said_unless_none_of_them_can_fit() {
+fn reports_unscanned_lines_unless_none_can_match() {
     let ann = Filter { actor: Some("ann".into()), ..Filter::default() };
     let bob = Filter { actor: Some("bob".into()), ..Filter::default() };
     let window = limits::AUDIT_SCAN as u64;

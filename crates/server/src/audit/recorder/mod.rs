@@ -13,7 +13,7 @@ use super::{
     flood::{Floods, Verdict},
     journal::{Files, Journal, JournalError},
 };
-use crate::{core::Core, http::confirmation::CONFIRMATION_LIFE};
+use crate::{core::Core, http::confirmation::CONFIRMATION_TTL};
 use holdfast_api::{AuditMore, AuditRequest, AuditType, Outcome};
 use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
 use parking_lot::Mutex;
@@ -190,7 +190,7 @@ impl Audit {
     pub(crate) async fn write(&self, core: &Core, note: Note) -> Result<(), String> {
         let journal = self.journal().map_err(ToString::to_string)?.clone();
         // The journal is on the same disk as the log.
-        if let Some(why) = core.disk_hangs(limits::DISK_ANSWERS) {
+        if let Some(why) = core.disk_hangs(limits::DISK_STALL_THRESHOLD) {
             return Err(why);
         }
         let (at, position, kind) = (core.now(), self.log_position(core), note.ended);
@@ -211,7 +211,7 @@ impl Audit {
     /// Records an attempt and waits for that, with a timeout. The attempt is answered in any case.
     pub(crate) async fn record(&self, core: &Core, attempted: AuditedAttempt) {
         let Some(waiting) = self.enqueue(core, attempted) else { return };
-        if core.disk_hangs(limits::DISK_ANSWERS).is_some() {
+        if core.disk_hangs(limits::DISK_STALL_THRESHOLD).is_some() {
             return;
         }
         // After the timeout it is still queued, or counted as lost.
@@ -420,7 +420,7 @@ impl Recorder {
             state.explained.iter().filter(|(_, it)| is_over(it)).map(|(token, _)| *token).collect();
         let taken = over.iter().filter_map(|token| state.explained.remove(token));
         let why = match now {
-            Some(_) => format!("it was explained and not confirmed within {}", CONFIRMATION_LIFE),
+            Some(_) => format!("it was explained and not confirmed within {}", CONFIRMATION_TTL),
             None => "it was explained and not confirmed before the server stopped".to_owned(),
         };
         taken.map(|Explained { note, .. }| Note { reason: why.clone(), ..note }).collect()

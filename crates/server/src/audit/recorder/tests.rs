@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    audit::CONFIRMATIONS, audit::FLOOD_LINES, audit::FLOOD_WINDOW, http::confirmation::CONFIRMATION_LIFE,
+    audit::CONFIRMATIONS, audit::FLOOD_LINES, audit::FLOOD_WINDOW, http::confirmation::CONFIRMATION_TTL,
 };
 use holdfast_log::MemoryLog;
 use holdfast_rt::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
@@ -9,7 +9,7 @@ use std::path::Path;
 
 const DIR: &str = "/data";
 
-struct World {
+struct RecorderFixture {
     disk: SimDisk,
     clock: Arc<SimClock>,
     core: Core,
@@ -18,7 +18,7 @@ struct World {
     running: tokio::task::JoinHandle<()>,
 }
 
-impl World {
+impl RecorderFixture {
     fn start() -> Self {
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new(DIR)).expect("a directory");
@@ -64,41 +64,41 @@ impl World {
 }
 
 #[tokio::test]
-async fn many_attempts_share_a_sync_and_each_is_durable_when_it_is_answered() {
-    let world = World::start();
-    let before = world.disk.operations();
+async fn attempts_share_a_sync_and_are_durable_when_acked() {
+    let fixture = RecorderFixture::start();
+    let before = fixture.disk.operations();
     let all = (0..200).map(|nth| {
         let actor = format!("tok_{nth}");
-        let attempt = world.attempt(&actor, None);
-        async { world.audit.record(&world.core, attempt).await }
+        let attempt = fixture.attempt(&actor, None);
+        async { fixture.audit.record(&fixture.core, attempt).await }
     });
     futures_util::future::join_all(all).await;
-    let operations = world.disk.operations() - before;
-    world.disk.restart();
-    let found = Journal::verify(&world.disk, Path::new(DIR)).expect("sound");
+    let operations = fixture.disk.operations() - before;
+    fixture.disk.restart();
+    let found = Journal::verify(&fixture.disk, Path::new(DIR)).expect("sound");
     assert_eq!(found.entries, 200, "none of them is lost with the power");
     assert!(operations < 40, "{operations} writes and syncs for 200 lines");
 }
 
 #[tokio::test]
-async fn a_flood_ends_in_one_line_when_its_window_closes_or_the_server_stops() {
-    let world = World::start();
+async fn flood_summary_is_written_on_window_close_or_shutdown() {
+    let fixture = RecorderFixture::start();
     for _ in 0..FLOOD_LINES + 3 {
-        world.record("nobody", Some("10.0.0.1")).await;
+        fixture.record("nobody", Some("10.0.0.1")).await;
     }
-    assert_eq!(world.lines().len() as u64, FLOOD_LINES);
-    assert_eq!(world.audit.metrics().counted, 3);
-    world.clock.advance(FLOOD_WINDOW);
+    assert_eq!(fixture.lines().len() as u64, FLOOD_LINES);
+    assert_eq!(fixture.audit.metrics().counted, 3);
+    fixture.clock.advance(FLOOD_WINDOW);
     let last =
         |lines: &[(AuditType, String, String)]| lines.last().is_some_and(|line| line.0 == AuditType::More);
-    world.until("the window closes", last).await;
-    let (_, _, reason) = world.lines().pop().expect("a line");
+    fixture.until("the window closes", last).await;
+    let (_, _, reason) = fixture.lines().pop().expect("a line");
     assert!(reason.starts_with("and 3 more from 10.0.0.1 between 2025-"), "{reason}");
     for _ in 0..FLOOD_LINES + 1234 {
-        world.record("nobody", Some("10.0.0.1")).await;
+        fixture.record("nobody", Some("10.0.0.1")).await;
     }
-    world.stop.cancel();
-    let World { running, disk, .. } = world;
+    fixture.stop.cancel();
+    let RecorderFixture { running, disk, .. } = fixture;
     running.await.expect("it ends well");
     let mut reasons = Vec::new();
     Journal::read(&disk, Path::new(DIR), |entry| reasons.push(entry.reason)).expect("sound");
@@ -107,22 +107,22 @@ async fn a_flood_ends_in_one_line_when_its_window_closes_or_the_server_stops() {
 }
 
 #[tokio::test]
-async fn what_was_explained_and_never_confirmed_is_abandoned() {
-    let world = World::start();
+async fn unconfirmed_action_is_recorded_as_abandoned() {
+    let fixture = RecorderFixture::start();
     let note =
         |actor: &str| Note::new(AuditType::Abandoned, actor, AuditRequest::default(), Outcome::NotExecuted);
-    let until = world.clock.now().plus(CONFIRMATION_LIFE);
-    world.audit.add_explained(&world.core, [1; 32], note("ann"), until);
-    world.audit.add_explained(&world.core, [2; 32], note("bob"), until);
-    world.audit.add_explained(&world.core, [3; 32], note("vic"), until.plus(DurationMs::from_secs(1000)));
-    world.audit.forget_explained(&[2; 32]);
-    world.clock.advance(CONFIRMATION_LIFE);
-    world.until("it is over", |lines| lines.len() == 1).await;
-    let (kind, actor, reason) = world.lines().remove(0);
+    let until = fixture.clock.now().plus(CONFIRMATION_TTL);
+    fixture.audit.add_explained(&fixture.core, [1; 32], note("ann"), until);
+    fixture.audit.add_explained(&fixture.core, [2; 32], note("bob"), until);
+    fixture.audit.add_explained(&fixture.core, [3; 32], note("vic"), until.plus(DurationMs::from_secs(1000)));
+    fixture.audit.forget_explained(&[2; 32]);
+    fixture.clock.advance(CONFIRMATION_TTL);
+    fixture.until("it is over", |lines| lines.len() == 1).await;
+    let (kind, actor, reason) = fixture.lines().remove(0);
     assert_eq!((kind, actor.as_str()), (AuditType::Abandoned, "ann"));
     assert!(reason.contains("not confirmed within 2m"), "{reason}");
-    world.stop.cancel();
-    let World { running, disk, .. } = world;
+    fixture.stop.cancel();
+    let RecorderFixture { running, disk, .. } = fixture;
     running.await.expect("it ends well");
     let mut last = None;
     Journal::read(&disk, Path::new(DIR), |entry| last = Some((entry.actor, entry.reason))).expect("sound");
@@ -131,100 +131,100 @@ async fn what_was_explained_and_never_confirmed_is_abandoned() {
 }
 
 #[tokio::test]
-async fn what_a_full_disk_did_not_take_is_counted_and_the_count_is_written() {
-    let world = World::start();
-    world.disk.set_capacity(Some(world.disk.used()));
-    world.record("nobody", None).await;
-    world.record("nobody", None).await;
-    let refused = world.audit.write(&world.core, world.attempt("ann", None).note).await;
+async fn entries_dropped_on_full_disk_are_counted_and_recorded() {
+    let fixture = RecorderFixture::start();
+    fixture.disk.set_capacity(Some(fixture.disk.used()));
+    fixture.record("nobody", None).await;
+    fixture.record("nobody", None).await;
+    let refused = fixture.audit.write(&fixture.core, fixture.attempt("ann", None).note).await;
     refused.expect_err("a guarded act is not let through");
-    assert!(world.audit.error().is_some() && !world.audit.metrics().is_writable);
-    assert_eq!(world.audit.metrics().lost, 3);
-    world.disk.set_capacity(None);
-    world.until("space is back", |lines| lines.len() == 1).await;
-    let (kind, _, reason) = world.lines().remove(0);
+    assert!(fixture.audit.error().is_some() && !fixture.audit.metrics().is_writable);
+    assert_eq!(fixture.audit.metrics().lost, 3);
+    fixture.disk.set_capacity(None);
+    fixture.until("space is back", |lines| lines.len() == 1).await;
+    let (kind, _, reason) = fixture.lines().remove(0);
     assert_eq!(kind, AuditType::Lost);
     assert!(reason.starts_with("3 attempts between ") && reason.contains("could not be written"), "{reason}");
     for _ in 0..1000 {
-        if world.audit.error().is_none() {
+        if fixture.audit.error().is_none() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(world.audit.error(), None, "it says that it is well again");
-    world.record("ann", None).await;
-    assert_eq!(world.lines().len(), 2);
+    assert_eq!(fixture.audit.error(), None, "it says that it is well again");
+    fixture.record("ann", None).await;
+    assert_eq!(fixture.lines().len(), 2);
 }
 
 #[tokio::test]
-async fn after_a_failed_sync_nothing_is_written_until_the_disk_does_what_it_is_asked_again() {
-    let world = World::start();
-    world.disk.fail_next(Operation::Sync, Fault::Io);
-    world.record("nobody", None).await;
-    assert_eq!(world.audit.metrics().lost, 1);
+async fn failed_sync_blocks_writes_until_disk_recovers() {
+    let fixture = RecorderFixture::start();
+    fixture.disk.fail_next(Operation::Sync, Fault::Io);
+    fixture.record("nobody", None).await;
+    assert_eq!(fixture.audit.metrics().lost, 1);
     // Until then what the disk did not make durable may still be read.
     let gone_on = |lines: &[(AuditType, String, String)]| lines.iter().any(|line| line.0 == AuditType::Lost);
-    world.until("the journal is gone on with", gone_on).await;
-    let [(kind, _, reason)] = &world.lines()[..] else { panic!("{:?}", world.lines()) };
+    fixture.until("the journal is gone on with", gone_on).await;
+    let [(kind, _, reason)] = &fixture.lines()[..] else { panic!("{:?}", fixture.lines()) };
     assert!(*kind == AuditType::Lost && reason.starts_with("1 attempts between "), "{reason}");
-    world
+    fixture
         .audit
-        .write(&world.core, world.attempt("ann", None).note)
+        .write(&fixture.core, fixture.attempt("ann", None).note)
         .await
         .expect("a guarded act is let through");
 }
 
 #[tokio::test]
-async fn a_count_that_the_disk_refuses_is_not_lost() {
-    let world = World::start();
+async fn dropped_count_survives_failed_write() {
+    let fixture = RecorderFixture::start();
     for _ in 0..FLOOD_LINES + 1234 {
-        world.record("nobody", Some("10.0.0.1")).await;
+        fixture.record("nobody", Some("10.0.0.1")).await;
     }
-    world.disk.set_capacity(Some(world.disk.used()));
-    world.clock.advance(FLOOD_WINDOW);
+    fixture.disk.set_capacity(Some(fixture.disk.used()));
+    fixture.clock.advance(FLOOD_WINDOW);
     for _ in 0..1000 {
-        if world.audit.metrics().lost > 0 {
+        if fixture.audit.metrics().lost > 0 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(world.audit.metrics().lost, 1234);
-    world.disk.set_capacity(None);
+    assert_eq!(fixture.audit.metrics().lost, 1234);
+    fixture.disk.set_capacity(None);
     let lost = |lines: &[(AuditType, String, String)]| lines.iter().any(|line| line.0 == AuditType::Lost);
-    world.until("space is back", lost).await;
-    let (_, _, reason) = world.lines().pop().expect("a line");
+    fixture.until("space is back", lost).await;
+    let (_, _, reason) = fixture.lines().pop().expect("a line");
     assert!(reason.starts_with("1,234 attempts between "), "{reason}");
 }
 
 #[tokio::test]
-async fn whoever_has_one_thing_after_the_other_explained_is_bounded_and_counted() {
-    let world = World::start();
+async fn repeated_explain_requests_are_bounded_and_counted() {
+    let fixture = RecorderFixture::start();
     let note = || Note::new(AuditType::Abandoned, "ann", AuditRequest::default(), Outcome::NotExecuted);
-    let until = world.clock.now().plus(CONFIRMATION_LIFE);
+    let until = fixture.clock.now().plus(CONFIRMATION_TTL);
     let many = CONFIRMATIONS as u64 + FLOOD_LINES + 7;
     for nth in 0..many {
         let mut token = [0; 32];
         token[..8].copy_from_slice(&nth.to_be_bytes());
-        world.audit.add_explained(&world.core, token, note(), until);
+        fixture.audit.add_explained(&fixture.core, token, note(), until);
     }
-    assert_eq!(world.audit.0.state.lock().explained.len(), CONFIRMATIONS);
-    world.until("they are written", |lines| lines.len() as u64 >= FLOOD_LINES).await;
+    assert_eq!(fixture.audit.0.state.lock().explained.len(), CONFIRMATIONS);
+    fixture.until("they are written", |lines| lines.len() as u64 >= FLOOD_LINES).await;
     for _ in 0..1000 {
-        if world.audit.metrics().counted == 7 {
+        if fixture.audit.metrics().counted == 7 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!((world.lines().len() as u64, world.audit.metrics().counted), (FLOOD_LINES, 7));
-    assert!(world.lines().iter().all(|(_, _, reason)| reason.contains("too many others")));
+    assert_eq!((fixture.lines().len() as u64, fixture.audit.metrics().counted), (FLOOD_LINES, 7));
+    assert!(fixture.lines().iter().all(|(_, _, reason)| reason.contains("too many others")));
 }
 
 #[tokio::test]
-async fn what_the_start_cut_off_is_written_down_before_anything_is_attempted() {
-    let world = World::start();
-    world.record("ann", None).await;
-    world.stop.cancel();
-    let World { running, disk, core, audit, .. } = world;
+async fn startup_truncation_is_recorded_before_any_attempt() {
+    let fixture = RecorderFixture::start();
+    fixture.record("ann", None).await;
+    fixture.stop.cancel();
+    let RecorderFixture { running, disk, core, audit, .. } = fixture;
     running.await.expect("it ends well");
     drop(audit);
     let path = Path::new(DIR).join("audit/journal");
@@ -243,7 +243,7 @@ async fn what_the_start_cut_off_is_written_down_before_anything_is_attempted() {
 }
 
 #[tokio::test]
-async fn without_the_journal_that_should_be_there_attempts_are_counted() {
+async fn attempts_are_counted_when_journal_is_missing() {
     let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_763_673_600_000)));
     let (core, _driver) =
         Core::open(Arc::new(MemoryLog::new()), clock.clone(), Arc::new(OsRandom)).expect("a log");

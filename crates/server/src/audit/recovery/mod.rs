@@ -15,7 +15,7 @@ use super::{
     journal::{Files, Journal, JournalError, Tail, Verified, describe_missing},
     segments::{self, ChainReader, NAME, NEXT, Start},
 };
-use crate::audit::journal::JOURNAL_RECENT;
+use crate::audit::journal::JOURNAL_CACHED_LINES_MAX;
 use holdfast_rt::{Disk, DiskError};
 use holdfast_types::hex;
 use std::{collections::VecDeque, path::Path, sync::Arc};
@@ -194,7 +194,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     let mut recent = VecDeque::new();
     let mut keep = |entry| {
         recent.push_back(Arc::new(entry));
-        if recent.len() > JOURNAL_RECENT {
+        if recent.len() > JOURNAL_CACHED_LINES_MAX {
             recent.pop_front();
         }
     };

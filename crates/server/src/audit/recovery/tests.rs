@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    audit::journal::JOURNAL_RECENT,
+    audit::journal::JOURNAL_CACHED_LINES_MAX,
     audit::{LogPosition, Note},
 };
 use holdfast_api::{AuditRequest, AuditType, Outcome};
@@ -11,14 +11,14 @@ use std::ops::RangeInclusive;
 const DIR: &str = "/data";
 const AT: Timestamp = Timestamp::from_ms(1);
 
-struct World {
+struct JournalFixture {
     sim: SimDisk,
     disk: Arc<dyn Disk>,
     /// The file in use.
     path: std::path::PathBuf,
 }
 
-impl World {
+impl JournalFixture {
     fn new(seed: u64) -> Self {
         let sim = SimDisk::new(seed);
         sim.create_dir(Path::new(DIR)).expect("a directory");
@@ -27,12 +27,12 @@ impl World {
 
     /// A journal with so many lines.
     fn with(lines: u64) -> (Self, Journal) {
-        let world = Self::new(1);
-        let journal = world.open();
+        let fixture = Self::new(1);
+        let journal = fixture.open();
         for some in (1..=lines).collect::<Vec<_>>().chunks(200) {
             journal.append_all(some.iter().map(|nth| line(&nth.to_string())).collect()).expect("written");
         }
-        (world, journal)
+        (fixture, journal)
     }
 
     fn open(&self) -> Journal {
@@ -75,132 +75,138 @@ fn append(journal: &Journal, act: &str) -> u64 {
     journal.append_all(vec![line(act)]).expect("written")
 }
 
-type Way = (&'static str, fn(&World));
+type Way = (&'static str, fn(&JournalFixture));
 
 /// What people and their tools do to a file of a log.
 const WAYS: [Way; 7] = [
-    ("moved", |world| world.disk.rename(&world.path, &world.path.with_extension("1")).expect("renamed")),
-    ("deleted", |world| drop(world.moved())),
-    ("moved, and made anew", |world| {
-        world.disk.rename(&world.path, &world.path.with_extension("1")).expect("renamed");
-        world.put(NAME, b"");
+    ("moved", |fixture| {
+        fixture.disk.rename(&fixture.path, &fixture.path.with_extension("1")).expect("renamed")
     }),
-    ("another in its place", |world| {
-        let content = world.moved();
-        world.put(NAME, &content[..content.len() / 2]);
+    ("deleted", |fixture| drop(fixture.moved())),
+    ("moved, and made anew", |fixture| {
+        fixture.disk.rename(&fixture.path, &fixture.path.with_extension("1")).expect("renamed");
+        fixture.put(NAME, b"");
     }),
-    ("a strange one in its place", |world| {
-        world.moved();
-        world.put(NAME, b"not a line\n");
+    ("another in its place", |fixture| {
+        let content = fixture.moved();
+        fixture.put(NAME, &content[..content.len() / 2]);
     }),
-    ("emptied", |world| world.sim.damage(&world.path, Vec::clear)),
-    ("cut short", |world| world.sim.damage(&world.path, |bytes| bytes.truncate(bytes.len() / 2))),
+    ("a strange one in its place", |fixture| {
+        fixture.moved();
+        fixture.put(NAME, b"not a line\n");
+    }),
+    ("emptied", |fixture| fixture.sim.damage(&fixture.path, Vec::clear)),
+    ("cut short", |fixture| fixture.sim.damage(&fixture.path, |bytes| bytes.truncate(bytes.len() / 2))),
 ];
 
 #[test]
-fn fm_m2_a_file_that_is_taken_away_is_written_anew_before_anything_else_is_said_to_be_written() {
+fn fm_m2_deleted_file_is_rewritten_before_next_ack() {
     for (way, take) in WAYS {
-        let (world, journal) = World::with(3);
-        take(&world);
+        let (fixture, journal) = JournalFixture::with(3);
+        take(&fixture);
         assert_eq!(append(&journal, "next"), 5, "{way}");
-        let lines = world.lines();
+        let lines = fixture.lines();
         assert_eq!([&lines[..3], &lines[4..]].concat(), ["1", "2", "3", "next"], "{way}");
         assert!(lines[3].contains("none is missing"), "{way}: {}", lines[3]);
         // While nothing is attempted as well.
-        take(&world);
+        take(&fixture);
         let files = journal.check_files(AT, LogPosition::default()).expect("the disk is well");
         assert_eq!((files.taken, files.missing), (2, 0), "{way}");
-        assert_eq!((world.verify().entries, world.verify().lacks()), (6, None), "{way}");
-        assert_eq!(journal.verify_now().expect("whole"), world.verify(), "{way}");
+        assert_eq!((fixture.verify().entries, fixture.verify().lacks()), (6, None), "{way}");
+        assert_eq!(journal.verify_now().expect("whole"), fixture.verify(), "{way}");
         let (last, head) = journal.last();
         drop(journal);
-        assert_eq!(world.open().last(), (last, head), "{way}");
+        assert_eq!(fixture.open().last(), (last, head), "{way}");
     }
 }
 
 #[test]
-fn fm_m2_a_file_that_cannot_be_written_anew_refuses_what_rests_on_it() {
-    let (world, journal) = World::with(3);
-    world.moved();
-    world.sim.set_capacity(Some(world.sim.used() + 10));
+fn fm_m2_failed_rewrite_rejects_dependent_writes() {
+    let (fixture, journal) = JournalFixture::with(3);
+    fixture.moved();
+    fixture.sim.set_capacity(Some(fixture.sim.used() + 10));
     journal.append_all(vec![line("refused")]).expect_err("the disk is full");
     journal.check_files(AT, LogPosition::default()).expect_err("and that is known before");
-    world.sim.set_capacity(None);
+    fixture.sim.set_capacity(None);
     append(&journal, "next");
-    let lines = world.lines();
+    let lines = fixture.lines();
     assert_eq!([&lines[..3], &lines[4..]].concat(), ["1", "2", "3", "next"]);
 }
 
 /// More than memory has, copied and emptied as `copytruncate` does it.
 #[test]
-fn fm_m2_lines_that_are_gone_are_named_until_they_are_put_back_or_moved_away() {
-    const MANY: u64 = JOURNAL_RECENT as u64 + 100;
-    let (world, journal) = World::with(MANY);
-    let copy = world.disk.read(&world.path).expect("there");
-    world.sim.damage(&world.path, Vec::clear);
+fn fm_m2_missing_lines_are_reported_until_restored_or_moved() {
+    const MANY: u64 = JOURNAL_CACHED_LINES_MAX as u64 + 100;
+    let (fixture, journal) = JournalFixture::with(MANY);
+    let copy = fixture.disk.read(&fixture.path).expect("there");
+    fixture.sim.damage(&fixture.path, Vec::clear);
     assert_eq!(append(&journal, "next"), MANY + 2);
     let files = journal.check_files(AT, LogPosition::default()).expect("the disk is well");
     let is = |missing: &[RangeInclusive<u64>]| {
         let now = journal.verify_now().expect("nothing differs");
         assert_eq!((&now.missing[..], now.entries), (missing, MANY + 2));
-        assert_eq!(world.verify(), now);
+        assert_eq!(fixture.verify(), now);
     };
     is(&[1..=101]);
     let name = "journal.00000000000000000001";
-    let said = world.verify().lacks().expect("some are missing");
-    assert_eq!(said, format!("missing: lines 1 to 101; restore a copy of the file as audit/{name}"));
+    let message = fixture.verify().lacks().expect("some are missing");
+    assert_eq!(message, format!("missing: lines 1 to 101; restore a copy of the file as audit/{name}"));
     assert_eq!((files.missing, files.taken), (101, 1));
     assert_eq!(journal.after(0).expect("read")[0].seq, 102, "readers pass over them");
     // Also a copy that was made too early: then the rest is missing.
     let few: usize = copy.split_inclusive(|byte| *byte == b'\n').take(40).map(<[u8]>::len).sum();
-    world.put(name, &copy[..few + 7]);
+    fixture.put(name, &copy[..few + 7]);
     is(&[41..=101]);
-    world.disk.remove(&world.path.with_file_name(name)).expect("removed");
-    world.put(name, &copy);
+    fixture.disk.remove(&fixture.path.with_file_name(name)).expect("removed");
+    fixture.put(name, &copy);
     is(&[]);
-    assert_eq!(world.lines().len() as u64, MANY + 2);
+    assert_eq!(fixture.lines().len() as u64, MANY + 2);
     let seqs = journal.after(0).expect("read").iter().map(|line| line.seq).collect::<Vec<_>>();
     assert_eq!(seqs, (1..=seqs.len() as u64).collect::<Vec<_>>());
     assert_eq!(journal.check_files(AT, LogPosition::default()).expect("well").missing, 0);
     // Without them: what stands up to there is moved away, as is done with old segments.
-    world.disk.remove(&world.path.with_file_name(name)).expect("removed");
+    fixture.disk.remove(&fixture.path.with_file_name(name)).expect("removed");
     is(&[1..=101]);
-    for sealed in segments::sealed(world.disk.as_ref(), &journal.dir).expect("listed") {
-        world.disk.remove(&sealed.path).expect("removed");
+    for sealed in segments::sealed(fixture.disk.as_ref(), &journal.dir).expect("listed") {
+        fixture.disk.remove(&sealed.path).expect("removed");
     }
     is(&[]);
     append(&journal, "on");
     drop(journal);
-    let journal = world.open();
+    let journal = fixture.open();
     assert_eq!(append(&journal, "after a start"), MANY + 4);
-    assert_eq!(world.lines(), ["on", "after a start"]);
+    assert_eq!(fixture.lines(), ["on", "after a start"]);
 }
 
 /// The loss was not detected before the server was killed.
 #[test]
-fn fm_m2_a_start_says_which_lines_are_gone_and_goes_on() {
+fn fm_m2_startup_reports_missing_lines_and_continues() {
     for (way, take) in WAYS {
-        let (world, journal) = World::with(4);
-        let copy = world.disk.read(&world.path).expect("there");
-        take(&world);
-        world.sim.kill();
+        let (fixture, journal) = JournalFixture::with(4);
+        let copy = fixture.disk.read(&fixture.path).expect("there");
+        take(&fixture);
+        fixture.sim.kill();
         drop(journal);
         if way == "a strange one in its place" {
-            let error = Journal::open(&world.disk, Path::new(DIR)).expect_err("nothing is written behind it");
+            let error =
+                Journal::open(&fixture.disk, Path::new(DIR)).expect_err("nothing is written behind it");
             assert!(matches!(error, JournalError::Damaged { seq: 1, .. }), "{error}");
             continue;
         }
         // Not even that it was noticed has to be written down before the next kill.
-        drop(world.open());
-        let journal = world.open();
+        drop(fixture.open());
+        let journal = fixture.open();
         journal.check_files(AT, LogPosition::default()).expect("the disk is well");
         assert_eq!(append(&journal, "next"), 6, "{way}");
-        let found = world.verify();
+        let found = fixture.verify();
         let [gone] = &found.missing[..] else { panic!("{way}: {found:?}") };
         assert_eq!((*gone.end(), found.entries), (4, 6), "{way}");
-        let lines = world.lines();
-        let [.., told, next] = &lines[..] else { panic!("{way}: {lines:?}") };
-        assert!(told.contains(&found.lacks().expect("some are missing")) && next == "next", "{way}: {told}");
+        let lines = fixture.lines();
+        let [.., notice, next] = &lines[..] else { panic!("{way}: {lines:?}") };
+        assert!(
+            notice.contains(&found.lacks().expect("some are missing")) && next == "next",
+            "{way}: {notice}"
+        );
         assert_eq!(
             journal.check_files(AT, LogPosition::default()).expect("well").missing,
             5 - gone.start(),
@@ -208,31 +214,31 @@ fn fm_m2_a_start_says_which_lines_are_gone_and_goes_on() {
         );
         let begins = copy.split_inclusive(|byte| *byte == b'\n').take(*gone.start() as usize - 1);
         let skipped: usize = begins.map(<[u8]>::len).sum();
-        world.put(&segments::put_back_as(*gone.start()), &copy[skipped..]);
-        assert_eq!((world.verify().missing, world.lines().len()), (Vec::new(), 6), "{way}");
+        fixture.put(&segments::put_back_as(*gone.start()), &copy[skipped..]);
+        assert_eq!((fixture.verify().missing, fixture.lines().len()), (Vec::new(), 6), "{way}");
     }
 }
 
 /// The server is killed at any step of writing the file anew: all before that step is done, and nothing after it.
 #[test]
-fn fm_m2_a_kill_at_any_step_leaves_a_journal_that_opens_and_knows_what_it_lacks() {
+fn fm_m2_journal_opens_and_reports_gaps_after_any_kill() {
     let (mut lost, mut whole) = (0, 0);
-    let many = JOURNAL_RECENT as u64 + 100;
+    let many = JOURNAL_CACHED_LINES_MAX as u64 + 100;
     let ways = [(WAYS[0], 3), (WAYS[1], 3), (WAYS[5], 3), (WAYS[6], 3), (WAYS[5], many)];
     for ((way, take), lines) in ways {
         for step in 1..40 {
-            let (world, journal) = World::with(lines);
-            take(&world);
-            (step..step + 80).for_each(|nth| world.sim.fail_in(nth, Fault::Io));
+            let (fixture, journal) = JournalFixture::with(lines);
+            take(&fixture);
+            (step..step + 80).for_each(|nth| fixture.sim.fail_in(nth, Fault::Io));
             let _killed = journal.append_all(vec![line("next")]);
-            world.sim.kill();
+            fixture.sim.kill();
             drop(journal);
-            let journal = world.open();
+            let journal = fixture.open();
             let last = append(&journal, "on");
             let found = journal.verify_now().expect("nothing differs");
             assert!(last > lines && found.entries == last, "{way}, step {step}: {found:?}");
             let missing: u64 = found.missing.iter().map(|gone| gone.end() - gone.start() + 1).sum();
-            assert_eq!(world.lines().len() as u64 + missing, last, "{way}, step {step}: {found:?}");
+            assert_eq!(fixture.lines().len() as u64 + missing, last, "{way}, step {step}: {found:?}");
             (lost, whole) = (lost + u32::from(missing > 0), whole + u32::from(missing == 0));
         }
     }
@@ -240,14 +246,14 @@ fn fm_m2_a_kill_at_any_step_leaves_a_journal_that_opens_and_knows_what_it_lacks(
 }
 
 #[test]
-fn what_other_tools_leave_beside_the_segments_is_none_of_them() {
-    let (world, journal) = World::with(3);
-    let copy = world.disk.read(&world.path).expect("there");
+fn ignores_foreign_files_next_to_segments() {
+    let (fixture, journal) = JournalFixture::with(3);
+    let copy = fixture.disk.read(&fixture.path).expect("there");
     let sealed = Start { first: 1, before: Some([0; 32]), lost: None }.name();
     for name in ["journal.1", "journal.1.gz", "journal-20261222", "journal.2", &format!("{sealed}.1")] {
-        world.put(name, &copy);
+        fixture.put(name, &copy);
     }
     append(&journal, "next");
     drop(journal);
-    assert_eq!((world.open().last().0, world.lines().len()), (4, 4));
+    assert_eq!((fixture.open().last().0, fixture.lines().len()), (4, 4));
 }

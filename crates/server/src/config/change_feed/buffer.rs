@@ -19,9 +19,9 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 
 /// Updates of one namespace that are cached for lagging watches.
-const CONFIG_NEWS_KEPT: usize = 64;
+const CONFIG_CACHED_UPDATES_MAX: usize = 64;
 /// Bytes of all cached updates; beyond that, lagging watches read the log.
-const CONFIG_NEWS_MEMORY: usize = 64 << 20;
+const CONFIG_UPDATE_CACHE_BYTES: usize = 64 << 20;
 
 /// An encoded change.
 #[derive(Clone, Debug)]
@@ -150,7 +150,7 @@ impl Topic {
                 continue;
             }
             buffer.recent.push_back(Buffered { event: news.event, message, since: Instant::now() });
-            if buffer.recent.len() > CONFIG_NEWS_KEPT {
+            if buffer.recent.len() > CONFIG_CACHED_UPDATES_MAX {
                 self.drop_oldest(&mut buffer);
             }
         }
@@ -232,7 +232,7 @@ impl Drop for Topic {
 impl Memory {
     /// Reserves memory if there is enough.
     fn reserve(&self, bytes: usize) -> bool {
-        let most = CONFIG_NEWS_MEMORY;
+        let most = CONFIG_UPDATE_CACHE_BYTES;
         let more = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= most);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }

@@ -7,11 +7,11 @@ use holdfast_domain::view::NamespaceRow;
 use holdfast_types::{ConfigKey, EventId, NamespaceId};
 
 /// Approximate bytes of values in one watch message; larger updates are split.
-const CONFIG_NEWS: u64 = 2 << 20;
+const CONFIG_UPDATE_BYTES: u64 = 2 << 20;
 /// Values in one message of a watch.
-const CONFIG_NEWS_VALUES: usize = 1_000;
+const CONFIG_UPDATE_VALUES_MAX: usize = 1_000;
 /// Approximate bytes of updates that a watch builds at once while catching up; at least one message.
-const CONFIG_NEWS_BATCH: u64 = 256 << 10;
+const CONFIG_UPDATE_BATCH_BYTES: u64 = 256 << 10;
 /// Maximum number of events per call.
 const LOOKS: usize = 4096;
 /// Estimated overhead of a value in a message, in bytes.
@@ -136,7 +136,7 @@ pub(crate) fn changes_after(
             break;
         };
         let plan = plan(history, topic, part);
-        if !plans.is_empty() && cost + plan.cost > CONFIG_NEWS_BATCH {
+        if !plans.is_empty() && cost + plan.cost > CONFIG_UPDATE_BATCH_BYTES {
             break;
         }
         cost += plan.cost;
@@ -222,8 +222,8 @@ fn changed_keys(history: &History, topic: &TopicKey, part: &Part) -> Vec<ConfigK
 impl Draft {
     /// Whether another value fits into this message; the first always does.
     fn has_room(&self, version: &Version) -> bool {
-        let fits = self.cost + version.bytes() + FRAME <= CONFIG_NEWS;
-        self.values.is_empty() || (fits && self.values.len() < CONFIG_NEWS_VALUES)
+        let fits = self.cost + version.bytes() + FRAME <= CONFIG_UPDATE_BYTES;
+        self.values.is_empty() || (fits && self.values.len() < CONFIG_UPDATE_VALUES_MAX)
     }
 
     fn add(&mut self, version: Version) {

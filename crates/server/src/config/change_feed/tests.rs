@@ -15,13 +15,13 @@ const ORG: OrgId = OrgId::from_u128(1);
 const AT: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 
 /// A log that accepts commands, and its watchers.
-struct Scene {
+struct FeedFixture {
     core: Core,
     hub: ChangeFeed,
     _stop: DropGuard,
 }
 
-impl Scene {
+impl FeedFixture {
     async fn new() -> Self {
         let log = Arc::new(MemoryLog::new());
         let founded = Envelope {
@@ -108,14 +108,14 @@ async fn all(watch: &mut Watch) -> Vec<Message> {
 }
 
 #[tokio::test]
-async fn a_watch_is_woken_only_by_what_is_news_to_it() {
-    let scene = Scene::new().await;
-    let base = scene.namespace("base", Inherits::Front).await;
-    let shop = scene.namespace("shop", Inherits::From(base)).await;
-    let heir = scene.namespace("shop/eu", Inherits::From(shop)).await;
-    let other = scene.namespace("other", Inherits::From(base)).await;
-    scene.core.wait_for(scene.core.state().head).await.expect("seen");
-    let (mut every, mut few) = (scene.watch(shop, "").await, scene.watch(shop, "few/").await);
+async fn watch_wakes_only_on_relevant_changes() {
+    let fixture = FeedFixture::new().await;
+    let base = fixture.namespace("base", Inherits::Front).await;
+    let shop = fixture.namespace("shop", Inherits::From(base)).await;
+    let heir = fixture.namespace("shop/eu", Inherits::From(shop)).await;
+    let other = fixture.namespace("other", Inherits::From(base)).await;
+    fixture.core.wait_for(fixture.core.state().head).await.expect("seen");
+    let (mut every, mut few) = (fixture.watch(shop, "").await, fixture.watch(shop, "few/").await);
     // Where, what and how often; and how many updates each of both has then.
     let steps = [
         (other, "a", 20, (0, 0)),
@@ -127,52 +127,52 @@ async fn a_watch_is_woken_only_by_what_is_news_to_it() {
         (base, "few/a", 20, (0, 0)),
     ];
     for (nth, (namespace, key, times, news)) in steps.into_iter().enumerate() {
-        scene.write(namespace, key, times).await;
+        fixture.write(namespace, key, times).await;
         let woken = [&every, &few].map(|watch| watch.moved.has_changed().expect("its topic lives"));
         assert_eq!(woken, [news.0 > 0, news.1 > 0], "step {nth}");
         assert_eq!((all(&mut every).await.len(), all(&mut few).await.len()), news, "step {nth}");
     }
     // One that comes back learns at once that there is nothing new.
-    let place = Position::After(scene.core.state().head);
-    scene.write(other, "a", 20).await;
-    let mut back = scene.hub.watch((shop, String::new()), None, place);
+    let place = Position::After(fixture.core.state().head);
+    fixture.write(other, "a", 20).await;
+    let mut back = fixture.hub.watch((shop, String::new()), None, place);
     assert_eq!(all(&mut back).await.len(), 0);
-    assert_eq!(scene.hub.log_reads(), 0, "nobody had to read the log");
+    assert_eq!(fixture.hub.log_reads(), 0, "nobody had to read the log");
 }
 
 #[tokio::test]
-async fn news_are_written_out_once_for_all_that_watch() {
-    let scene = Scene::new().await;
-    let shop = scene.namespace("shop", Inherits::Front).await;
+async fn changes_are_serialized_once_for_all_watchers() {
+    let fixture = FeedFixture::new().await;
+    let shop = fixture.namespace("shop", Inherits::Front).await;
     let mut watches = Vec::new();
     for _ in 0..100 {
-        watches.push(scene.watch(shop, "").await);
+        watches.push(fixture.watch(shop, "").await);
     }
-    scene.write(shop, "a", 2).await;
+    fixture.write(shop, "a", 2).await;
     let mut places = BTreeSet::new();
     for watch in &mut watches {
-        let told = all(watch).await;
-        places.insert(told.iter().map(|message| message.bytes.as_ptr().addr()).collect::<Vec<_>>());
+        let messages = all(watch).await;
+        places.insert(messages.iter().map(|message| message.bytes.as_ptr().addr()).collect::<Vec<_>>());
     }
     assert_eq!(places.len(), 1, "the same bytes for everybody");
     assert_eq!(places.first().map(Vec::len), Some(2));
     drop(watches);
-    assert!(scene.hub.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
+    assert!(fixture.hub.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
 }
 
 #[tokio::test]
-async fn whoever_comes_after_news_could_not_be_told_is_told_them_though_others_still_sit_there() {
-    let scene = Scene::new().await;
-    let shop = scene.namespace("shop", Inherits::Front).await;
-    let mut before = scene.watch(shop, "").await;
+async fn new_watcher_gets_changes_despite_watchers_of_ended_feed() {
+    let fixture = FeedFixture::new().await;
+    let shop = fixture.namespace("shop", Inherits::Front).await;
+    let mut before = fixture.watch(shop, "").await;
     before.topic.end();
-    let mut later = scene.watch(shop, "").await;
+    let mut later = fixture.watch(shop, "").await;
     assert_eq!(before.next().await.err(), Some(FeedEnded));
-    scene.write(shop, "a", 1).await;
+    fixture.write(shop, "a", 1).await;
     assert_eq!(all(&mut later).await.len(), 1);
     drop(before);
-    scene.write(shop, "a", 1).await;
+    fixture.write(shop, "a", 1).await;
     assert_eq!(all(&mut later).await.len(), 1, "its seat is its own");
     drop(later);
-    assert!(scene.hub.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
+    assert!(fixture.hub.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
 }

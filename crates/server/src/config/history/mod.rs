@@ -20,7 +20,7 @@ use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 /// Approximate bytes of values in one page of a list; at least one value.
 pub(crate) const CONFIG_PAGE_BYTES: u64 = 4 << 20;
 /// Events read for one page of historical values.
-const CONFIG_PAST_EVENTS: usize = 64;
+const CONFIG_HISTORY_EVENTS_MAX: usize = 64;
 /// Gaps up to this many events are read over, which is cheaper than another read.
 const NEAR: u64 = 64;
 
@@ -161,7 +161,12 @@ impl History {
     pub(crate) fn at(&self, id: NamespaceId, event: EventId) -> HistoricView<'_> {
         let there = |id: NamespaceId| self.view.namespaces.get(&id).map(|row| (id, row));
         let chain = std::iter::successors(there(id), |(_, row)| row.parent_at(event).and_then(there));
-        HistoricView { past: self, event, layers: chain.take(limits::CONFIG_CHAIN).collect(), stages: None }
+        HistoricView {
+            past: self,
+            event,
+            layers: chain.take(limits::CONFIG_INHERITANCE_DEPTH_MAX).collect(),
+            stages: None,
+        }
     }
 
     /// The same for a client, while releases are staged.
@@ -372,7 +377,7 @@ impl HistoricView<'_> {
             if self.past.current_value(&version).is_none() {
                 read.insert(version.row.held);
             }
-            let full = bytes > CONFIG_PAGE_BYTES || read.len() > CONFIG_PAST_EVENTS;
+            let full = bytes > CONFIG_PAGE_BYTES || read.len() > CONFIG_HISTORY_EVENTS_MAX;
             if page.len() == limit || (full && !page.is_empty()) {
                 more = true;
                 break;

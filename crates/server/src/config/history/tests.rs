@@ -73,7 +73,7 @@ fn through(past: &History, name: &str, events: u64) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_key_is_what_it_was_with_what_was_inherited_then() {
+async fn historical_read_includes_values_inherited_at_the_time() {
     let core = core(vec![
         created(BASE, "base", None),
         written(BASE, 1, vec![based("a", 0, put("one"))]),
@@ -95,7 +95,7 @@ async fn a_key_is_what_it_was_with_what_was_inherited_then() {
 }
 
 #[tokio::test]
-async fn what_a_change_published_is_found_where_it_was_proposed() {
+async fn published_values_are_read_from_change_draft_events() {
     let (change, by) = (ChangeId::from_u128(7), Who::Platform);
     let edits = vec![based("a", 0, put("drafted")), based("b", 0, put("kept"))];
     let core = core(vec![

@@ -6,7 +6,7 @@
 //! ```
 //! Invariants (`no_confirmation_no_act`):
 //! - only this module creates a [`Confirmed`], once for each token.
-//! - a token is in memory only. It ends with the process, after [`CONFIRMATION_LIFE`], when it is used, and when the
+//! - a token is in memory only. It ends with the process, after [`CONFIRMATION_TTL`], when it is used, and when the
 //!   explained state changes.
 //! - a confirmation is valid only if the journal has it.
 
@@ -43,11 +43,11 @@ use std::{
 use tokio::time::Instant;
 
 /// How long a confirmation token lives.
-pub(crate) const CONFIRMATION_LIFE: DurationMs = DurationMs::from_secs(120);
+pub(crate) const CONFIRMATION_TTL: DurationMs = DurationMs::from_secs(120);
 /// Tokens of one principal; one more replaces the oldest.
 const CONFIRMATIONS_PER_ACTOR: usize = 8;
 /// The maximum size, as JSON, of the state that an explanation is bound to.
-const CONFIRMATION_STATE: usize = 64 << 10;
+const CONFIRMATION_STATE_BYTES: usize = 64 << 10;
 
 /// What an action would do now. Computed for the explanation and again for the confirmation. A token is bound to all of it
 /// except `facts`, which has the data that changes by itself, such as ages.
@@ -63,7 +63,7 @@ pub(crate) struct Shown {
     /// More data for the user: an object, or an array of rows.
     pub(crate) facts: Value,
     /// An object whose keys are readable, since the user is told which of them has changed. At most
-    /// [`CONFIRMATION_STATE`] bytes with the texts above.
+    /// [`CONFIRMATION_STATE_BYTES`] bytes with the texts above.
     pub(crate) state: Value,
     pub(crate) reason: Reason,
 }
@@ -132,14 +132,14 @@ impl Confirmations {
             made: Instant::now(),
             at: self.core.now(),
         };
-        let (until, at) = (given.at.plus(CONFIRMATION_LIFE), hashed(&token));
+        let (until, at) = (given.at.plus(CONFIRMATION_TTL), hashed(&token));
         let ended = self.give(&token, given);
         ended.inspect(|oldest| self.audit.abandon(&self.core, oldest));
         let note = note(Ended::Abandoned, self.label(caller.actor()), request, &shown.act, "");
         self.audit.add_explained(&self.core, at, note, until);
         Failpoint::ActExplained.reached();
         let Shown { act, will, touches, irreversible, invariants, overrides, facts, .. } = shown;
-        let expires_ms = CONFIRMATION_LIFE.as_ms();
+        let expires_ms = CONFIRMATION_TTL.as_ms();
         Ok(Explained { act, will, touches, irreversible, invariants, overrides, facts, token, expires_ms })
     }
 
@@ -274,7 +274,7 @@ impl Confirmations {
         all.tokens.retain(|_, token| token.lives(now));
         // A token is used up only by its owner.
         let Some(given) = all.tokens.get(&hash).filter(|token| token.actor == caller.actor()).cloned() else {
-            let life = CONFIRMATION_LIFE;
+            let life = CONFIRMATION_TTL;
             return Err(invalid(
                 request,
                 format!(
@@ -341,7 +341,7 @@ impl Confirmations {
 
 impl Token {
     fn lives(&self, now: Timestamp) -> bool {
-        let life = CONFIRMATION_LIFE;
+        let life = CONFIRMATION_TTL;
         self.made.elapsed() < Duration::from(life) && now >= self.at && now.since(self.at) < life
     }
 }
@@ -396,8 +396,8 @@ pub(crate) fn bound(shown: &Shown) -> Result<Value> {
         "the state": state,
     });
     let size = value.to_string().len();
-    if size > CONFIRMATION_STATE {
-        let detail = format!("the explanation has {size} bytes of at most {}", CONFIRMATION_STATE);
+    if size > CONFIRMATION_STATE_BYTES {
+        let detail = format!("the explanation has {size} bytes of at most {}", CONFIRMATION_STATE_BYTES);
         return Err(refused(Code::TooMany, detail));
     }
     Ok(value)

@@ -50,7 +50,7 @@ struct Target {
     left: u64,
 }
 
-pub(crate) struct World {
+pub(crate) struct ConfirmationServer {
     pub(crate) http: Http,
     target: Arc<Mutex<Target>>,
     clock: Arc<SimClock>,
@@ -60,7 +60,7 @@ pub(crate) struct World {
     stop_driver: CancellationToken,
 }
 
-impl Drop for World {
+impl Drop for ConfirmationServer {
     fn drop(&mut self) {
         self.shutdown.cancel();
         self.stop_driver.cancel();
@@ -178,7 +178,7 @@ async fn begin(log: &MemoryLog) {
     log.append(EventId::ZERO, Batch::new(batch)).await.expect("memory takes it");
 }
 
-impl World {
+impl ConfirmationServer {
     pub(crate) async fn start() -> Self {
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new(DIR)).expect("a directory");
@@ -259,68 +259,68 @@ fn body() -> Value {
 }
 
 #[tokio::test]
-async fn an_act_is_explained_confirmed_and_runs_once() {
-    let world = World::start().await;
-    let explained = world.explain("ann", &body()).await;
+async fn action_is_explained_confirmed_and_runs_once() {
+    let server = ConfirmationServer::start().await;
+    let explained = server.explain("ann", &body()).await;
     assert_eq!(explained.expires_ms, 120_000);
     assert_eq!((explained.act.as_str(), explained.will.len()), ("test one", 1));
     assert_eq!(explained.facts[0]["position"], 7);
     // The same body in other words: order and spaces mean nothing.
     let other = json!({ "reason": "the rack is moved", "node": "one" });
-    let confirmed = world.confirm("ann", &explained.token, &other).await.expect("confirmed");
+    let confirmed = server.confirm("ann", &explained.token, &other).await.expect("confirmed");
     assert_eq!(confirmed.kind, Confirmation::Person);
     assert_eq!((confirmed.actor, confirmed.at), (Actor::Token(TokenId::from_u128(21)), START));
     assert_eq!((confirmed.reason.as_str(), confirmed.acknowledged.len()), ("the rack is moved", 0));
-    let again = world.confirm("ann", &explained.token, &body()).await.expect_err("used");
+    let again = server.confirm("ann", &explained.token, &body()).await.expect_err("used");
     assert_eq!((again.code, again.status, again.exit_code()), (Code::ConfirmationInvalid, 409, 5));
-    let journal = world.journal();
+    let journal = server.journal();
     assert_eq!(journal[0], (Ended::Confirmed, "the rack is moved".to_owned()));
     assert_eq!(journal[1].0, Ended::Refused);
 }
 
 #[tokio::test]
-async fn a_service_principal_confirms_what_its_scopes_name_and_nothing_else() {
-    let world = World::start().await;
-    let token = world.explain("robot", &body()).await.token;
-    let refused = world.confirm("robot", &token, &body()).await.expect_err("no scope");
+async fn service_principal_confirms_only_within_its_scopes() {
+    let server = ConfirmationServer::start().await;
+    let token = server.explain("robot", &body()).await.token;
+    let refused = server.confirm("robot", &token, &body()).await.expect_err("no scope");
     assert_eq!(refused.code, Code::Forbidden);
     assert!(refused.detail.contains("lacks confirm:test.one"), "{}", refused.detail);
-    assert_eq!(world.journal().last().map(|(ended, _)| *ended), Some(Ended::Refused));
-    let token = world.explain("scoped", &body()).await.token;
-    let confirmed = world.confirm("scoped", &token, &body()).await.expect("confirmed");
+    assert_eq!(server.journal().last().map(|(ended, _)| *ended), Some(Ended::Refused));
+    let token = server.explain("scoped", &body()).await.token;
+    let confirmed = server.confirm("scoped", &token, &body()).await.expect("confirmed");
     assert_eq!(confirmed.kind, Confirmation::Service);
-    let told = world.http.confirmations.label(Actor::Token(TokenId::from_u128(25)));
-    assert!(told.ends_with("(service scoped: confirm:test.one)"), "{told}");
+    let label = server.http.confirmations.label(Actor::Token(TokenId::from_u128(25)));
+    assert!(label.ends_with("(service scoped: confirm:test.one)"), "{label}");
 }
 
 #[tokio::test]
-async fn whoever_is_turned_away_again_and_again_does_not_fill_the_journal() {
-    let world = World::start().await;
+async fn repeated_denials_do_not_flood_journal() {
+    let server = ConfirmationServer::start().await;
     for _ in 0..FLOOD_LINES + 10 {
-        world.confirm("robot", "no such token", &body()).await.expect_err("no scope");
+        server.confirm("robot", "no such token", &body()).await.expect_err("no scope");
     }
-    assert_eq!(world.journal().len() as u64, FLOOD_LINES);
+    assert_eq!(server.journal().len() as u64, FLOOD_LINES);
     // An attempt by another user is still recorded.
-    world.confirm("ann", "no such token", &body()).await.expect_err("no token");
-    assert_eq!(world.journal().len() as u64, FLOOD_LINES + 1);
+    server.confirm("ann", "no such token", &body()).await.expect_err("no token");
+    assert_eq!(server.journal().len() as u64, FLOOD_LINES + 1);
 }
 
 #[tokio::test]
-async fn two_copies_at_once_are_confirmed_once() {
-    let world = World::start().await;
-    let token = world.explain("ann", &body()).await.token;
+async fn concurrent_duplicates_are_confirmed_once() {
+    let server = ConfirmationServer::start().await;
+    let token = server.explain("ann", &body()).await.token;
     let body = body();
-    let copies = (0..8).map(|_| world.confirm("ann", &token, &body));
+    let copies = (0..8).map(|_| server.confirm("ann", &token, &body));
     let confirmed = futures_util::future::join_all(copies).await;
     assert_eq!(confirmed.iter().filter(|one| one.is_ok()).count(), 1);
 }
 
 #[tokio::test]
-async fn without_a_token_it_says_how_to_get_one() {
-    let world = World::start().await;
-    let url = format!("http://{}{ACT}", world.address);
+async fn missing_token_error_explains_how_to_get_one() {
+    let server = ConfirmationServer::start().await;
+    let url = format!("http://{}{ACT}", server.address);
     // The client makes the house's own TLS choice for this process.
-    let _ = world.client("ann");
+    let _ = server.client("ann");
     let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().expect("a client");
     let call = http.post(url).bearer_auth("hf_ann").body(body().to_string());
     let answer = call.send().await.expect("an answer").bytes().await.expect("a body");
@@ -328,127 +328,127 @@ async fn without_a_token_it_says_how_to_get_one() {
     assert_eq!((problem.code, problem.status, problem.exit_code()), (Code::ConfirmationRequired, 428, 5));
     assert!(problem.hint.as_deref().is_some_and(|hint| hint.contains("/v1/test/acts/one?explain")));
     assert_eq!(problem.outcome, holdfast_api::Outcome::NotExecuted);
-    assert!(world.journal().is_empty(), "nothing was tried");
+    assert!(server.journal().is_empty(), "nothing was tried");
 }
 
 #[tokio::test]
-async fn a_token_is_good_for_its_actor_request_and_time_only() {
-    let world = World::start().await;
+async fn token_is_bound_to_actor_request_and_expiry() {
+    let server = ConfirmationServer::start().await;
     let invalid = |problem: Problem| assert_eq!(problem.code, Code::ConfirmationInvalid, "{problem:?}");
-    let token = world.explain("ann", &body()).await.token;
-    invalid(world.confirm("bob", &token, &body()).await.expect_err("another owner's"));
-    invalid(world.confirm("ann", "act_0", &body()).await.expect_err("never given"));
-    world.confirm("ann", &token, &body()).await.expect("those used nothing up");
+    let token = server.explain("ann", &body()).await.token;
+    invalid(server.confirm("bob", &token, &body()).await.expect_err("another owner's"));
+    invalid(server.confirm("ann", "act_0", &body()).await.expect_err("never given"));
+    server.confirm("ann", &token, &body()).await.expect("those used nothing up");
 
-    let token = world.explain("ann", &body()).await.token;
+    let token = server.explain("ann", &body()).await.token;
     let other = json!({ "node": "two", "reason": "the rack is moved" });
-    invalid(world.confirm("ann", &token, &other).await.expect_err("another body"));
-    let token = world.explain("ann", &body()).await.token;
-    invalid(world.confirm_at(OTHER, "ann", &token, &body()).await.expect_err("another path"));
-    invalid(world.confirm("ann", &token, &body()).await.expect_err("used up by that"));
+    invalid(server.confirm("ann", &token, &other).await.expect_err("another body"));
+    let token = server.explain("ann", &body()).await.token;
+    invalid(server.confirm_at(OTHER, "ann", &token, &body()).await.expect_err("another path"));
+    invalid(server.confirm("ann", &token, &body()).await.expect_err("used up by that"));
 
-    let token = world.explain("ann", &body()).await.token;
-    world.clock.advance(DurationMs::from_ms(119_999));
-    world.confirm("ann", &token, &body()).await.expect("just in time");
-    let token = world.explain("ann", &body()).await.token;
-    world.clock.advance(DurationMs::from_ms(120_000));
-    invalid(world.confirm("ann", &token, &body()).await.expect_err("too late"));
-    let token = world.explain("ann", &body()).await.token;
-    world.clock.set(START);
-    invalid(world.confirm("ann", &token, &body()).await.expect_err("the clock went back"));
+    let token = server.explain("ann", &body()).await.token;
+    server.clock.advance(DurationMs::from_ms(119_999));
+    server.confirm("ann", &token, &body()).await.expect("just in time");
+    let token = server.explain("ann", &body()).await.token;
+    server.clock.advance(DurationMs::from_ms(120_000));
+    invalid(server.confirm("ann", &token, &body()).await.expect_err("too late"));
+    let token = server.explain("ann", &body()).await.token;
+    server.clock.set(START);
+    invalid(server.confirm("ann", &token, &body()).await.expect_err("the clock went back"));
 
     // All of the query counts, but the flag.
-    let token = world.explain("ann", &body()).await.token;
+    let token = server.explain("ann", &body()).await.token;
     let other = format!("{ACT}?explainer=1");
-    invalid(world.confirm_at(&other, "ann", &token, &body()).await.expect_err("another query"));
+    invalid(server.confirm_at(&other, "ann", &token, &body()).await.expect_err("another query"));
 
-    let restarted = World::start().await;
-    let token = world.explain("ann", &body()).await.token;
+    let restarted = ConfirmationServer::start().await;
+    let token = server.explain("ann", &body()).await.token;
     invalid(restarted.confirm("ann", &token, &body()).await.expect_err("another process"));
 }
 
 #[tokio::test]
-async fn a_state_that_has_changed_is_told_and_ends_the_token() {
-    let world = World::start().await;
-    let token = world.explain("ann", &body()).await.token;
-    world.target.lock().expect("not poisoned").position = 9;
-    let stale = world.confirm("ann", &token, &body()).await.expect_err("it moved");
+async fn state_change_is_reported_and_invalidates_token() {
+    let server = ConfirmationServer::start().await;
+    let token = server.explain("ann", &body()).await.token;
+    server.target.lock().expect("not poisoned").position = 9;
+    let stale = server.confirm("ann", &token, &body()).await.expect_err("it moved");
     assert_eq!((stale.code, stale.status), (Code::ConfirmationStale, 409));
     assert!(stale.detail.contains("position was 7 and is 9"), "{}", stale.detail);
     assert!(!stale.detail.contains("members"), "{}", stale.detail);
-    world.target.lock().expect("not poisoned").position = 7;
-    let used = world.confirm("ann", &token, &body()).await.expect_err("it does not come back");
+    server.target.lock().expect("not poisoned").position = 7;
+    let used = server.confirm("ann", &token, &body()).await.expect_err("it does not come back");
     assert_eq!(used.code, Code::ConfirmationInvalid);
 
-    let token = world.explain("ann", &body()).await.token;
+    let token = server.explain("ann", &body()).await.token;
     let risk = Override { invariant: "acked_is_durable".into(), type_this: "lose events".into() };
-    world.target.lock().expect("not poisoned").overrides = vec![risk];
-    let stale = world.confirm("ann", &token, &body()).await.expect_err("a risk came up");
+    server.target.lock().expect("not poisoned").overrides = vec![risk];
+    let stale = server.confirm("ann", &token, &body()).await.expect_err("a risk came up");
     assert!(stale.detail.contains("what has to be acknowledged has changed"), "{}", stale.detail);
 }
 
 #[tokio::test]
-async fn an_override_is_typed_letter_by_letter_and_has_a_reason() {
-    let world = World::start().await;
+async fn override_requires_exact_text_and_reason() {
+    let server = ConfirmationServer::start().await;
     let risk = Override { invariant: "acked_is_durable".into(), type_this: "lose 3 events".into() };
-    world.target.lock().expect("not poisoned").overrides = vec![risk.clone()];
-    let explained = world.explain("ann", &body()).await;
+    server.target.lock().expect("not poisoned").overrides = vec![risk.clone()];
+    let explained = server.explain("ann", &body()).await;
     assert_eq!(explained.overrides, [risk]);
     let with = |acknowledge: &[&str], reason: &str| json!({ "node": "one", "reason": reason, "acknowledge": acknowledge });
     let why = "the rack is moved";
     for typed in [&[][..], &["Lose 3 events"], &["lose 3 events "], &["lose 3 events", "and more"]] {
         let refused =
-            world.confirm("ann", &explained.token, &with(typed, why)).await.expect_err("not as asked");
+            server.confirm("ann", &explained.token, &with(typed, why)).await.expect_err("not as asked");
         assert_eq!((refused.code, refused.exit_code()), (Code::AcknowledgementRequired, 5), "{typed:?}");
     }
-    let confirmed = world.confirm("ann", &explained.token, &with(&["lose 3 events"], why)).await;
+    let confirmed = server.confirm("ann", &explained.token, &with(&["lose 3 events"], why)).await;
     assert_eq!(confirmed.expect("as asked").acknowledged, ["acked_is_durable"]);
 
-    let token = world.explain("ann", &with(&[], " ")).await.token;
-    let refused = world.confirm("ann", &token, &with(&["lose 3 events"], " ")).await.expect_err("no reason");
+    let token = server.explain("ann", &with(&[], " ")).await.token;
+    let refused = server.confirm("ann", &token, &with(&["lose 3 events"], " ")).await.expect_err("no reason");
     assert_eq!((refused.code, refused.path.as_deref()), (Code::InvalidRequest, Some("reason")));
 }
 
 #[tokio::test]
-async fn an_act_may_want_a_reason_and_a_reason_is_a_line_of_bounded_text() {
-    let world = World::start().await;
+async fn action_may_require_bounded_single_line_reason() {
+    let server = ConfirmationServer::start().await;
     let empty = json!({ "node": "one" });
-    let token = world.explain("ann", &empty).await.token;
-    world.confirm("ann", &token, &empty).await.expect("none is wanted");
-    world.target.lock().expect("not poisoned").reason = Reason::Required;
-    let token = world.explain("ann", &empty).await.token;
-    let refused = world.confirm("ann", &token, &empty).await.expect_err("one is wanted");
+    let token = server.explain("ann", &empty).await.token;
+    server.confirm("ann", &token, &empty).await.expect("none is wanted");
+    server.target.lock().expect("not poisoned").reason = Reason::Required;
+    let token = server.explain("ann", &empty).await.token;
+    let refused = server.confirm("ann", &token, &empty).await.expect_err("one is wanted");
     assert_eq!((refused.code, refused.path.as_deref()), (Code::InvalidRequest, Some("reason")));
     for reason in ["x".repeat(501), "two\nlines".to_owned()] {
         let body = json!({ "node": "one", "reason": reason });
-        let refused = world.client("ann").explain_act(ACT, world.id(), &body).await.expect_err("no reason");
+        let refused = server.client("ann").explain_act(ACT, server.id(), &body).await.expect_err("no reason");
         assert_eq!(refused.code(), Some(Code::InvalidRequest));
     }
 }
 
 #[tokio::test]
-async fn only_owners_are_heard() {
-    let world = World::start().await;
-    let refused = world.client("vic").explain_act(ACT, world.id(), &body()).await.expect_err("a viewer");
+async fn only_owners_are_authorized() {
+    let server = ConfirmationServer::start().await;
+    let refused = server.client("vic").explain_act(ACT, server.id(), &body()).await.expect_err("a viewer");
     assert_eq!(refused.code(), Some(Code::Forbidden));
-    let token = world.explain("ann", &body()).await.token;
-    let refused = world.confirm("vic", &token, &body()).await.expect_err("a viewer");
+    let token = server.explain("ann", &body()).await.token;
+    let refused = server.confirm("vic", &token, &body()).await.expect_err("a viewer");
     assert_eq!(refused.code, Code::Forbidden);
 }
 
 #[tokio::test]
-async fn tokens_are_bounded_for_each_and_for_all() {
-    let world = World::start().await;
-    let first = world.explain("ann", &body()).await.token;
-    let second = world.explain("ann", &body()).await.token;
+async fn tokens_are_bounded_per_actor_and_globally() {
+    let server = ConfirmationServer::start().await;
+    let first = server.explain("ann", &body()).await.token;
+    let second = server.explain("ann", &body()).await.token;
     for _ in 0..CONFIRMATIONS_PER_ACTOR - 1 {
-        world.explain("ann", &body()).await;
+        server.explain("ann", &body()).await;
     }
-    let gone = world.confirm("ann", &first, &body()).await.expect_err("the oldest made place");
+    let gone = server.confirm("ann", &first, &body()).await.expect_err("the oldest made place");
     assert_eq!(gone.code, Code::ConfirmationInvalid);
-    world.confirm("ann", &second, &body()).await.expect("still there");
+    server.confirm("ann", &second, &body()).await.expect("still there");
 
-    let bob = world.explain("bob", &body()).await.token;
+    let bob = server.explain("bob", &body()).await.token;
     // A user with many tokens may have the full number explained with each.
     let given = |nth: usize| Token {
         actor: Actor::Token(TokenId::from_u128((1000 + nth / CONFIRMATIONS_PER_ACTOR) as u128)),
@@ -459,9 +459,9 @@ async fn tokens_are_bounded_for_each_and_for_all() {
         at: START,
     };
     for nth in 0..2 * CONFIRMATIONS {
-        world.http.confirmations.give(&format!("act_{nth}"), given(nth));
+        server.http.confirmations.give(&format!("act_{nth}"), given(nth));
     }
-    assert_eq!(world.http.confirmations.lock().tokens.len(), CONFIRMATIONS);
+    assert_eq!(server.http.confirmations.lock().tokens.len(), CONFIRMATIONS);
     let command = Command::Token(TokenCommand::Create {
         org: OrgId::from_u128(1),
         role: Role::Owner,
@@ -471,35 +471,35 @@ async fn tokens_are_bounded_for_each_and_for_all() {
             expires: None,
         },
     });
-    let made = world.http.core.submit(command, Actor::System, None).await;
+    let made = server.http.core.submit(command, Actor::System, None).await;
     assert!(matches!(made, crate::core::Answer::Executed { .. }), "{made:?}");
-    let cat = world.explain("cat", &body()).await.token;
-    world.confirm("bob", &bob, &body()).await.expect("who has few keeps them");
-    world.confirm("cat", &cat, &body()).await.expect("there is room for others");
+    let cat = server.explain("cat", &body()).await.token;
+    server.confirm("bob", &bob, &body()).await.expect("who has few keeps them");
+    server.confirm("cat", &cat, &body()).await.expect("there is room for others");
 }
 
 #[tokio::test]
-async fn a_journal_that_takes_nothing_refuses_every_guarded_act() {
-    let world = World::start().await;
-    let token = world.explain("ann", &body()).await.token;
-    world.disk.fail_next(holdfast_rt::Operation::Sync, Fault::Io);
-    let refused = world.confirm("ann", &token, &body()).await.expect_err("not written down");
+async fn unwritable_journal_rejects_all_guarded_actions() {
+    let server = ConfirmationServer::start().await;
+    let token = server.explain("ann", &body()).await.token;
+    server.disk.fail_next(holdfast_rt::Operation::Sync, Fault::Io);
+    let refused = server.confirm("ann", &token, &body()).await.expect_err("not written down");
     assert_eq!((refused.code, refused.outcome), (Code::Unavailable, holdfast_api::Outcome::NotExecuted));
     assert!(refused.detail.contains("written down"), "{}", refused.detail);
     // It was not executed and its token is gone; the next one is recorded in place of the lost line.
-    world.confirm("ann", &token, &body()).await.expect_err("used up");
-    let token = world.explain("ann", &body()).await.token;
-    world.confirm("ann", &token, &body()).await.expect("the disk does what it is asked again");
+    server.confirm("ann", &token, &body()).await.expect_err("used up");
+    let token = server.explain("ann", &body()).await.token;
+    server.confirm("ann", &token, &body()).await.expect("the disk does what it is asked again");
 
-    let without = World::with(SimDisk::new(1), None).await;
+    let without = ConfirmationServer::with(SimDisk::new(1), None).await;
     let token = without.explain("ann", &body()).await.token;
     let refused = without.confirm("ann", &token, &body()).await.expect_err("no journal");
     assert_eq!(refused.code, Code::Unavailable);
 }
 
 #[tokio::test]
-async fn what_became_of_an_act_is_written_down_after_it() {
-    let world = World::start().await;
+async fn outcome_is_journaled_after_action() {
+    let server = ConfirmationServer::start().await;
     let shown = shown(&Target::default(), 0);
     let confirmed = Confirmed {
         actor: Actor::Token(TokenId::from_u128(21)),
@@ -511,24 +511,24 @@ async fn what_became_of_an_act_is_written_down_after_it() {
     let (parts, ()) = Request::builder().method("POST").uri(ACT).body(()).expect("a request").into_parts();
     let request = RawRequest { parts, body: Default::default() };
     let denied = (Ended::Denied, "majority missing");
-    world.http.confirmations.ended(&confirmed, &request, &shown, denied, None).await.expect("written");
-    assert_eq!(world.journal(), [(Ended::Denied, "majority missing".to_owned())]);
+    server.http.confirmations.ended(&confirmed, &request, &shown, denied, None).await.expect("written");
+    assert_eq!(server.journal(), [(Ended::Denied, "majority missing".to_owned())]);
 }
 
 #[tokio::test]
-async fn a_denial_is_written_down_if_somebody_had_a_token() {
-    let world = World::start().await;
-    let token = world.explain("ann", &body()).await.token;
-    world.target.lock().expect("not poisoned").denied = Some("the primary lives");
-    let asked = world.client("ann").explain_act(ACT, world.id(), &body()).await;
-    assert!(asked.is_err());
-    assert_eq!(world.journal(), [], "an explanation that is denied was only a question");
-    let denied = world.confirm("ann", &token, &body()).await.expect_err("denied");
+async fn denial_is_journaled_if_caller_had_token() {
+    let server = ConfirmationServer::start().await;
+    let token = server.explain("ann", &body()).await.token;
+    server.target.lock().expect("not poisoned").denied = Some("the primary lives");
+    let result = server.client("ann").explain_act(ACT, server.id(), &body()).await;
+    assert!(result.is_err());
+    assert_eq!(server.journal(), [], "an explanation that is denied was only a question");
+    let denied = server.confirm("ann", &token, &body()).await.expect_err("denied");
     assert_eq!(denied.code, Code::Denied);
-    assert_eq!(world.journal(), [(Ended::Denied, "the primary lives".to_owned())]);
+    assert_eq!(server.journal(), [(Ended::Denied, "the primary lives".to_owned())]);
     // It was not used up: the state that it was given for may come again.
-    world.target.lock().expect("not poisoned").denied = None;
-    world.confirm("ann", &token, &body()).await.expect("confirmed");
+    server.target.lock().expect("not poisoned").denied = None;
+    server.confirm("ann", &token, &body()).await.expect("confirmed");
 }
 
 async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
@@ -544,11 +544,11 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 /// Once its token is consumed, the server finishes an act, even if the caller disconnects before the confirmation is
 /// durable.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_hangs_up_while_the_confirmation_becomes_durable_stops_nothing() {
-    let world = World::start().await;
-    let token = world.client("ann").explain_act(RUN, world.id(), &body()).await.expect("explained").token;
+async fn disconnect_during_confirmation_sync_does_not_cancel() {
+    let server = ConfirmationServer::start().await;
+    let token = server.client("ann").explain_act(RUN, server.id(), &body()).await.expect("explained").token;
     // The disk blocks until it is released.
-    let (disk, (let_go, held)) = (world.disk.clone(), std::sync::mpsc::sync_channel::<()>(1));
+    let (disk, (let_go, held)) = (server.disk.clone(), std::sync::mpsc::sync_channel::<()>(1));
     let (stands, still) = tokio::sync::oneshot::channel();
     let holder = std::thread::spawn(move || {
         disk.damage(&Path::new(DIR).join("audit/journal"), |_| {
@@ -563,21 +563,21 @@ async fn whoever_hangs_up_while_the_confirmation_becomes_durable_stops_nothing()
          content-length: {}\r\n\r\n{text}",
         routes::CONFIRM,
         routes::IDEMPOTENCY_KEY,
-        world.id(),
+        server.id(),
         text.len()
     );
-    let mut stream = TcpStream::connect(world.address).await.expect("connected");
+    let mut stream = TcpStream::connect(server.address).await.expect("connected");
     stream.write_all(head.as_bytes()).await.expect("sent");
-    until("the token is used up", || world.http.confirmations.lock().tokens.is_empty()).await;
-    let left = || world.target.lock().expect("not poisoned").left;
+    until("the token is used up", || server.http.confirmations.lock().tokens.is_empty()).await;
+    let left = || server.target.lock().expect("not poisoned").left;
     let before = left();
     drop(stream);
     until("nobody waits", || left() > before).await;
     let_go.send(()).expect("the disk stands still");
     holder.join().expect("no panic");
-    until("it ran", || world.target.lock().expect("not poisoned").ran == 1).await;
-    until("its end is written down", || world.journal().len() == 2).await;
-    let journal = world.journal();
+    until("it ran", || server.target.lock().expect("not poisoned").ran == 1).await;
+    until("its end is written down", || server.journal().len() == 2).await;
+    let journal = server.journal();
     assert_eq!(journal[0], (Ended::Confirmed, "the rack is moved".to_owned()));
     assert_eq!(journal[1], (Ended::Executed, "it ran".to_owned()));
 }

@@ -337,7 +337,7 @@ mod tests {
     use super::*;
     use crate::{
         audit::FLOOD_LINES,
-        http::{ApiError, confirmation::tests::World, operation_by_path},
+        http::{ApiError, confirmation::tests::ConfirmationServer, operation_by_path},
     };
     use axum::{http::header, response::IntoResponse};
 
@@ -364,23 +364,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_strangers_do_before_they_are_turned_away_is_counted() {
-        let world = World::start().await;
-        assert_eq!(of_failure(&world.http, Some("hf_ann")), None, "of a member each is told");
+    async fn rejected_unauthenticated_requests_are_counted() {
+        let server = ConfirmationServer::start().await;
+        assert_eq!(of_failure(&server.http, Some("hf_ann")), None, "of a member each is told");
         let strangers = Some("unknown sources".to_owned());
-        assert_eq!(of_failure(&world.http, None), strangers);
-        assert_eq!(of_failure(&world.http, Some("hf_guessed")), strangers);
+        assert_eq!(of_failure(&server.http, None), strangers);
+        assert_eq!(of_failure(&server.http, Some("hf_guessed")), strangers);
         for _ in 0..FLOOD_LINES + 7 {
-            drop(watched(&world.http, None));
+            drop(watched(&server.http, None));
         }
         for _ in 0..1000 {
-            let figures = world.http.audit.metrics();
+            let figures = server.http.audit.metrics();
             // What is written is counted when it is, which may be later.
             if figures.counted == 7 && figures.written.get("abandoned") == Some(&FLOOD_LINES) {
                 return;
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
-        panic!("{:?}", world.http.audit.metrics());
+        panic!("{:?}", server.http.audit.metrics());
     }
 }

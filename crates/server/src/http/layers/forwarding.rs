@@ -45,7 +45,7 @@ pub const STALE_AFTER: DurationMs = DurationMs::from_secs(10);
 const LOOK: Duration = Duration::from_millis(10);
 /// How long a read waits at a server that does not know how old its data is. After a start or a pause it has asked the
 /// leader by then.
-const KNOWS_SOON: Duration = Duration::from_millis(2 * limits::HEALTH_CHECK.as_ms());
+const KNOWS_SOON: Duration = Duration::from_millis(2 * limits::MEMBER_HEALTH_CHECK_INTERVAL.as_ms());
 /// A leader that a majority has confirmed within this time sends no age.
 const NEWEST: Duration = Duration::from_secs(1);
 
@@ -208,8 +208,8 @@ async fn read(
         Freshness::Leader if http.core.leads() => here(request),
         Freshness::Leader => Err(no_leader("this member does not lead")),
         Freshness::Linearizable => {
-            let asked = cluster.log().linearizable();
-            let confirmed = tokio::time::timeout(LINEARIZABLE_WAIT.into(), asked).await;
+            let barrier = cluster.log().linearizable();
+            let confirmed = tokio::time::timeout(LINEARIZABLE_WAIT.into(), barrier).await;
             let wait = LINEARIZABLE_WAIT;
             let why = match confirmed {
                 Ok(Ok(event)) => match http.core.wait_for(event).await {
@@ -228,10 +228,10 @@ async fn read(
 /// Removes [`CONSISTENCY`] from the query, since handlers do not know it.
 fn freshness(request: &mut Request) -> Result<Freshness> {
     let Some(query) = request.uri().query() else { return Ok(Freshness::default()) };
-    let (asked, others): (Vec<&str>, Vec<&str>) =
+    let (consistency, others): (Vec<&str>, Vec<&str>) =
         query.split('&').partition(|pair| pair.split('=').next() == Some(CONSISTENCY));
-    let Some(asked) = asked.last() else { return Ok(Freshness::default()) };
-    let found = match asked.split_once('=').map_or("", |(_, value)| value) {
+    let Some(consistency) = consistency.last() else { return Ok(Freshness::default()) };
+    let found = match consistency.split_once('=').map_or("", |(_, value)| value) {
         "stale" => Freshness::Stale,
         "leader" => Freshness::Leader,
         "linearizable" => Freshness::Linearizable,
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn consistency_is_taken_out_of_the_query() {
+    fn strips_consistency_parameter_from_query() {
         for (uri, wanted, left) in [
             ("/v1/apps", Freshness::Recent, "/v1/apps"),
             ("/v1/apps?limit=3", Freshness::Recent, "/v1/apps?limit=3"),
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn every_write_goes_to_the_leader_but_what_is_about_one_member() {
+    fn forwards_writes_to_leader_except_member_local_ones() {
         for operation in at::ALL.iter().filter(|operation| operation.method != "GET") {
             let about_members = operation.path.starts_with(at::CLUSTER.path())
                 && ![at::CLUSTER_JOIN_TOKENS.path(), at::CLUSTER_BACKUP.path()].contains(&operation.path);
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_been_heard_is_unknown_and_what_was_not_is_not_executed() {
+    fn maybe_delivered_is_unknown_and_unsent_is_not_executed() {
         let leader = Leader {
             node: holdfast_types::NodeId::from_u128(1),
             member: holdfast_log::cluster::Member::default(),

@@ -24,18 +24,18 @@ pub const LOGIN_FAILURES: u32 = 10;
 /// Failed logins within [`LOGIN_WINDOW`] per address; then unknown devices at that address are throttled.
 const LOGIN_FAILURES_PER_ADDRESS: u32 = 50;
 /// Failed logins within [`LOGIN_WINDOW`] per name; then the name is throttled on unknown devices. This allows 10
-/// million guesses a year against passwords of at least `PASSWORD_SHORTEST` characters.
+/// million guesses a year against passwords of at least `PASSWORD_MIN_CHARS` characters.
 pub const LOGIN_FAILURES_PER_NAME: u32 = 100;
 /// The window in which failed logins are counted.
 pub const LOGIN_WINDOW: DurationMs = DurationMs::from_secs(300);
 /// Names, addresses and devices whose failed logins are counted; past it those with the fewest are forgotten.
-const LOGIN_COUNTED: usize = 10_000;
+const LOGIN_THROTTLE_ENTRIES_MAX: usize = 10_000;
 /// Callers tracked by the rate limiter; beyond that the least recently active is evicted.
-const ASKERS_COUNTED: usize = 10_000;
+const RATE_LIMIT_CALLERS_MAX: usize = 10_000;
 /// Changes of one node's key or endpoint that are recorded without delay.
 pub const OVERLAY_ANNOUNCE_BURST: u64 = 10;
 /// The interval of further ones. Each is an event, and a new plan for every node.
-pub const OVERLAY_ANNOUNCE_EVERY: DurationMs = DurationMs::from_secs(60);
+pub const OVERLAY_ANNOUNCE_INTERVAL: DurationMs = DurationMs::from_secs(60);
 
 /// Failed logins, and the number of logins by outcome.
 ///
@@ -157,12 +157,12 @@ impl Failures {
         if let Some(wait) = full.map(|(since, _)| left(*since)).max().filter(|wait| !wait.is_zero()) {
             return Some(wait);
         }
-        if self.0.len() + all.len() > LOGIN_COUNTED {
+        if self.0.len() + all.len() > LOGIN_THROTTLE_ENTRIES_MAX {
             self.0.retain(|_, (since, _)| !left(*since).is_zero());
         }
         for by in all {
             // The smallest counter is dropped: otherwise many invented names would reset that of a real one.
-            if !self.0.contains_key(by) && self.0.len() >= LOGIN_COUNTED {
+            if !self.0.contains_key(by) && self.0.len() >= LOGIN_THROTTLE_ENTRIES_MAX {
                 let least = self.0.iter().min_by_key(|(_, (since, count))| (*count, *since));
                 least.map(|(by, _)| by.clone()).map(|by| self.0.remove(&by));
             }
@@ -224,7 +224,7 @@ impl RateLimiter {
     fn wait(&self, asker: Actor, now: Instant) -> Option<Duration> {
         let (rate, full) = (f64::from(self.rate), f64::from(self.burst));
         let mut buckets = locked(&self.buckets);
-        if !buckets.contains_key(&asker) && buckets.len() >= ASKERS_COUNTED {
+        if !buckets.contains_key(&asker) && buckets.len() >= RATE_LIMIT_CALLERS_MAX {
             let oldest = buckets.iter().min_by_key(|(_, bucket)| bucket.at).map(|(asker, _)| *asker);
             oldest.map(|oldest| buckets.remove(&oldest));
         }
@@ -246,7 +246,7 @@ pub(crate) struct Announcements(Mutex<BTreeMap<NodeId, Timestamp>>);
 impl Announcements {
     /// Whether a change may be recorded now.
     pub(crate) fn allows(&self, node: NodeId, now: Timestamp) -> bool {
-        let burst = OVERLAY_ANNOUNCE_EVERY.as_ms() * (OVERLAY_ANNOUNCE_BURST - 1);
+        let burst = OVERLAY_ANNOUNCE_INTERVAL.as_ms() * (OVERLAY_ANNOUNCE_BURST - 1);
         locked(&self.0).get(&node).is_none_or(|full| *full <= now.plus(DurationMs::from_ms(burst)))
     }
 
@@ -255,7 +255,7 @@ impl Announcements {
         let mut all = locked(&self.0);
         all.retain(|_, full| *full > now);
         let full = all.entry(node).or_insert(now);
-        *full = full.plus(OVERLAY_ANNOUNCE_EVERY);
+        *full = full.plus(OVERLAY_ANNOUNCE_INTERVAL);
     }
 }
 
@@ -275,7 +275,7 @@ mod tests {
     use holdfast_types::TokenId;
 
     #[tokio::test(start_paused = true)]
-    async fn a_burst_is_taken_and_then_as_many_as_the_rate_says() {
+    async fn allows_burst_then_limits_to_rate() {
         let (pace, asker) = (RateLimiter::new(50, 200), Actor::Token(TokenId::from_u128(1)));
         for _ in 0..200 {
             assert!(pace.take(asker).is_ok());
@@ -289,17 +289,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_counted_is_bounded_and_made_up_names_make_no_room_for_more_tries_at_one() {
+    async fn counters_are_bounded_and_fake_names_do_not_reset_them() {
         let (pace, logins) = (RateLimiter::new(1, 1), Logins::default());
-        for nth in 0..ASKERS_COUNTED as u128 + 100 {
+        for nth in 0..RATE_LIMIT_CALLERS_MAX as u128 + 100 {
             assert!(pace.take(Actor::Token(TokenId::from_u128(nth))).is_ok());
         }
-        assert_eq!(locked(&pace.buckets).len(), ASKERS_COUNTED);
+        assert_eq!(locked(&pace.buckets).len(), RATE_LIMIT_CALLERS_MAX);
         fail(&logins, "ann", None, LOGIN_FAILURES_PER_NAME);
-        for nth in 0..LOGIN_COUNTED + 100 {
+        for nth in 0..LOGIN_THROTTLE_ENTRIES_MAX + 100 {
             fail(&logins, &nth.to_string(), None, 1);
         }
-        assert_eq!(locked(&logins.failures).0.len(), LOGIN_COUNTED);
+        assert_eq!(locked(&logins.failures).0.len(), LOGIN_THROTTLE_ENTRIES_MAX);
         assert!(logins.begin("ann", None, None).is_err());
     }
 
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_fails_too_often_waits_and_keeps_no_other_place_out() {
+    async fn repeated_failures_throttle_only_their_source_address() {
         let (logins, here, there) = (Logins::default(), at("192.0.2.1"), at("192.0.2.2"));
         fail(&logins, "ann", here, LOGIN_FAILURES);
         let refused = logins.begin("ann", here, None).expect_err("too often").problem;
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_number_of_strangers_keeps_a_device_out_in_which_the_member_logged_in_before() {
+    async fn failed_logins_by_others_never_lock_out_known_device() {
         let (logins, member) = (Logins::default(), PersonId::from_u128(1));
         let (own, other) = (Some(Device::new(member, 1)), Some(Device::new(member, 2)));
         for nth in 0..LOGIN_FAILURES_PER_NAME / LOGIN_FAILURES {
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn logins_by_way_of_a_provider_are_counted_for_themselves() {
+    async fn provider_logins_are_counted_separately() {
         let (logins, here) = (Logins::default(), at("192.0.2.1"));
         for _ in 0..LOGIN_FAILURES_PER_ADDRESS {
             logins.forgive(&logins.begin_from(here, None).expect("forgiven"));
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_of_one_machine_are_told_apart_by_name_alone() {
+    async fn loopback_logins_are_limited_by_name_only() {
         let logins = Logins::default();
         for nth in 0..LOGIN_FAILURES_PER_ADDRESS * 2 {
             let here = if nth % 2 == 0 { "127.0.0.1" } else { "::ffff:127.0.0.1" };
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_ipv6_is_one_address() {
+    fn ipv6_prefix_counts_as_one_address() {
         let of = |text: &str| network(at(text));
         assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
         assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// How long a device stays known after a login.
-const DEVICE_LIFE: DurationMs = DurationMs::from_secs(365 * 24 * 3600);
+const KNOWN_DEVICE_TTL: DurationMs = DurationMs::from_secs(365 * 24 * 3600);
 /// How long a login waits for the key that signs device cookies; it then proceeds without it.
 const DEVICE_KEY_WAIT: DurationMs = DurationMs::from_secs(2);
 const COOKIE: CookieName = CookieName { name: cookie::DEVICE, same_site: "Strict" };
@@ -58,7 +58,7 @@ impl Device {
     ) -> Option<HeaderValue> {
         let device = Self { member, nonce: http.core.random().u128() };
         let value = format!("{device}.{}", device.signed(http).await?);
-        Some(COOKIE.set(&value, DEVICE_LIFE, sessions::is_encrypted(connection)))
+        Some(COOKIE.set(&value, KNOWN_DEVICE_TTL, sessions::is_encrypted(connection)))
     }
 
     async fn signed(self, http: &Shared) -> Option<String> {

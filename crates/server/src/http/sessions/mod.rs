@@ -56,7 +56,7 @@ use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, net::IpAddr};
 
 /// Sessions of one person, or with one token, on one server; one more ends the one that was idle for longest.
-pub const SESSIONS_OF_ONE: usize = 20;
+pub const SESSIONS_PER_PRINCIPAL_MAX: usize = 20;
 /// Sessions on one server; past it the one that was idle for longest ends.
 const SESSIONS: usize = 10_000;
 const COOKIE: CookieName = CookieName { name: cookie::SESSION, same_site: "Strict" };
@@ -132,7 +132,7 @@ impl Session {
     }
 
     fn lives(&self, now: Timestamp) -> bool {
-        now.since(self.used) < limits::SESSION_IDLE && now.since(self.opened) < limits::SESSION_LIFE
+        now.since(self.used) < limits::SESSION_IDLE && now.since(self.opened) < limits::SESSION_TTL
     }
 }
 
@@ -183,7 +183,7 @@ impl Sessions {
         all.retain(|_, session| session.lives(now));
         let (owner, oldest) = (session.by.owner(), |(_, other): &(&Key, &Session)| other.used);
         let of_one = all.iter().filter(|(_, other)| other.by.owner() == owner);
-        let full = match of_one.clone().count() >= SESSIONS_OF_ONE {
+        let full = match of_one.clone().count() >= SESSIONS_PER_PRINCIPAL_MAX {
             true => of_one.min_by_key(oldest).map(|(key, _)| *key),
             false if all.len() >= SESSIONS => all.iter().min_by_key(oldest).map(|(key, _)| *key),
             false => None,
@@ -203,7 +203,7 @@ impl Sessions {
         if is_use {
             session.used = now;
         }
-        let is_recent = now.since(session.opened) < limits::REAUTHENTICATION_LIFE;
+        let is_recent = now.since(session.opened) < limits::REAUTHENTICATION_TTL;
         Some(ActiveSession {
             key,
             by: session.by,
@@ -250,7 +250,7 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
         Attempt::is_of(request.extensions(), found.owner());
         caller(&http.core.state(), found.by, http.core.now())?.must(permission)?;
         let problem = Problem::new(Code::LoginRequired, "creating a token, user or role needs a new login");
-        let hint = format!("log in again, and repeat this within {}", limits::REAUTHENTICATION_LIFE);
+        let hint = format!("log in again, and repeat this within {}", limits::REAUTHENTICATION_TTL);
         return Err(problem.with_hint(hint).into());
     }
     let introduced = Authenticated { by: found.by, key: Some(found.key) };
@@ -398,9 +398,9 @@ fn begin(http: &Shared, session: Session, connection: &Extensions) -> Secrets {
 }
 
 /// Verifies a name and a password and opens a session.
-pub(crate) async fn open(http: &Http, asked: &LoginRequest, parts: &Parts) -> Result<NewSession> {
+pub(crate) async fn open(http: &Http, body: &LoginRequest, parts: &Parts) -> Result<NewSession> {
     let address = parts.extensions.get::<Peer>().map(|peer| peer.0);
-    let name = asked.name.trim().parse::<Name>().ok();
+    let name = body.name.trim().parse::<Name>().ok();
     // Invalid names are counted together.
     let counted = name.as_ref().map_or("", Name::as_str).to_owned();
     let state = http.core.state();
@@ -413,7 +413,7 @@ pub(crate) async fn open(http: &Http, asked: &LoginRequest, parts: &Parts) -> Re
     let tried = http.logins.begin(&counted, address, device)?;
     // A user without a password is treated like an unknown one.
     let hash = found.map(|(_, person)| person.hash.clone()).filter(|hash| !hash.is_empty());
-    let fits = place.check(&asked.password, hash).await?;
+    let fits = place.check(&body.password, hash).await?;
     let Some((id, person)) = found.filter(|_| fits) else {
         http.logins.failed();
         tracing::info!(name = counted, ?address, "a login failed");
@@ -440,7 +440,7 @@ pub(crate) async fn open(http: &Http, asked: &LoginRequest, parts: &Parts) -> Re
         role,
         csrf,
         idle: limits::SESSION_IDLE,
-        ends: http.core.now().plus(limits::SESSION_LIFE),
+        ends: http.core.now().plus(limits::SESSION_TTL),
     };
     Ok(NewSession { cookies, answer })
 }
@@ -472,7 +472,7 @@ pub(crate) fn is_encrypted(connection: &Extensions) -> bool {
 }
 
 fn cookie(secret: &str, encrypted: bool) -> HeaderValue {
-    let life = if secret.is_empty() { DurationMs::from_ms(0) } else { limits::SESSION_LIFE };
+    let life = if secret.is_empty() { DurationMs::from_ms(0) } else { limits::SESSION_TTL };
     COOKIE.set(secret, life, encrypted)
 }
 
@@ -496,9 +496,9 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends_when_it_is_idle_and_when_it_is_old() {
+    fn session_expires_on_idle_timeout_and_max_age() {
         let sessions = Sessions::default();
-        let (idle, life) = (limits::SESSION_IDLE, limits::SESSION_LIFE);
+        let (idle, life) = (limits::SESSION_IDLE, limits::SESSION_TTL);
         sessions.add(key(1), session(1, NOW), NOW);
         let mut at = NOW;
         while at.plus(idle).since(NOW) < life {
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_page_asks_by_itself_is_no_use_of_its_session() {
+    fn background_requests_do_not_extend_session() {
         let sessions = Sessions::default();
         sessions.add(key(1), session(1, NOW), NOW);
         let at = |ms: u64| Timestamp::from_ms(NOW.as_ms() + ms);
@@ -525,8 +525,9 @@ mod tests {
     }
 
     #[test]
-    fn sessions_are_bounded_and_the_one_that_was_idle_for_longest_goes() {
-        let (most, at) = (SESSIONS_OF_ONE as u64, |nth: u64| Timestamp::from_ms(NOW.as_ms() + nth));
+    fn session_limit_evicts_longest_idle() {
+        let (most, at) =
+            (SESSIONS_PER_PRINCIPAL_MAX as u64, |nth: u64| Timestamp::from_ms(NOW.as_ms() + nth));
         for of_one in [|used| session(1, used), |used| bearer(1, used)] as [fn(Timestamp) -> Session; 2] {
             let sessions = Sessions::default();
             sessions.add(key(1000), session(2, NOW), NOW);
@@ -534,7 +535,7 @@ mod tests {
             for nth in 0..=most {
                 sessions.add(key(nth), of_one(at(nth)), at(nth));
             }
-            assert_eq!(sessions.count(), SESSIONS_OF_ONE + 2);
+            assert_eq!(sessions.count(), SESSIONS_PER_PRINCIPAL_MAX + 2);
             let lives = |nth| sessions.lives(&key(nth), at(most));
             assert!(!lives(0) && lives(1), "the oldest of the same");
             assert!(lives(1000) && lives(1001), "nobody else's goes");
@@ -547,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_page_of_this_server_writes_in_the_name_of_a_session() {
+    fn session_writes_require_same_origin() {
         let (host, own) = (("host", "one.example:7070"), ("origin", "http://one.example:7070"));
         let site = ("sec-fetch-site", "same-origin");
         assert!(check_origin(&headers(&[host, own])).is_ok());
@@ -569,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cookie_is_found_among_others_and_kept_from_scripts() {
+    fn cookie_is_parsed_among_others_and_is_http_only() {
         let found = |line: &str, encrypted| {
             let headers = HeaderMap::from_iter([(header::COOKIE, line.parse().expect("a header"))]);
             COOKIE.values(&headers, encrypted).collect::<Vec<_>>().join(",")

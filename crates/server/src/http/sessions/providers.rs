@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_used_is_told_from_what_cannot() {
+    fn validates_provider_settings() {
         let good = settings();
         assert_eq!(good.check(), Ok(()));
         assert_eq!(good.callback(&good.providers[0].name), "https://holdfast.example/login/corp/callback");

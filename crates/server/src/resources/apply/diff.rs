@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_equal_is_left_out_and_the_order_is_the_manifests() {
+    fn diff_omits_unchanged_and_keeps_manifest_order() {
         assert!(shown("a=1 b=2", "a=1 b=2").is_empty());
         assert_eq!(shown("", "b=1 a=2"), ["b:>1", "a:>2"]);
         assert_eq!(shown("a=1 x=9 b=2 y=8", "a=1 b=3 c=4"), ["x:9>", "b:2>3", "c:>4", "y:8>"]);

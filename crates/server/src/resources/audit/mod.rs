@@ -17,7 +17,7 @@ use crate::http::{
 };
 use crate::{
     audit::{Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log},
-    http::confirmation::CONFIRMATION_LIFE,
+    http::confirmation::CONFIRMATION_TTL,
 };
 use axum::{
     Json,
@@ -39,13 +39,13 @@ use std::{
 use tokio::time::sleep;
 
 /// How long another member may take to give a page of its journal.
-const AUDIT_ANSWER: DurationMs = DurationMs::from_secs(2);
+const AUDIT_PAGE_TIMEOUT: DurationMs = DurationMs::from_secs(2);
 /// The timeout for another member to verify its journal.
 const AUDIT_VERIFY: DurationMs = DurationMs::from_secs(60);
 /// Lines of one member's journal about one request that are shown.
-const REQUEST_LINES: usize = 50;
+const AUDIT_REQUEST_LINES_MAX: usize = 50;
 /// The interval at which a stream polls the members' journals.
-const AUDIT_LOOK: DurationMs = DurationMs::from_secs(1);
+const AUDIT_POLL_INTERVAL: DurationMs = DurationMs::from_secs(1);
 
 /// The position in every source: the log, then each journal. A server without a cluster has one journal without a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -192,7 +192,7 @@ impl Reader {
                 None => JournalRequest::After { seq, limit: wanted, filter },
             };
             async move {
-                let answer = ask_server(&self.http, &member, ask, AUDIT_ANSWER.into()).await;
+                let answer = ask_server(&self.http, &member, ask, AUDIT_PAGE_TIMEOUT.into()).await;
                 self.heard(node, member.name, last.is_none().then_some(seq), answer)
             }
         });
@@ -358,7 +358,7 @@ async fn ask_server(
         }
         _ => {
             // The journal cannot be read while a line waits for the disk.
-            if let Some(why) = http.core.disk_hangs(limits::DISK_ANSWERS) {
+            if let Some(why) = http.core.disk_hangs(limits::DISK_STALL_THRESHOLD) {
                 return Err(why);
             }
             let audit = http.audit.clone();
@@ -409,7 +409,7 @@ impl Producer for Following {
             if more || !self.ready.is_empty() {
                 continue;
             }
-            let look = std::time::Duration::from(AUDIT_LOOK);
+            let look = std::time::Duration::from(AUDIT_POLL_INTERVAL);
             silent += 1;
             if look * silent >= std::time::Duration::from(limits::STREAM_PING) {
                 return Some(streams::ping());
@@ -467,12 +467,12 @@ pub(crate) async fn verify(State(http): State<Http>) -> Result<Json<Page<AuditVe
 
 /// The journal lines about a request, and the servers whose journals could not be read, or not far enough.
 pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (Vec<AuditRow>, Vec<String>) {
-    let since = Some(id.time().minus(CONFIRMATION_LIFE));
+    let since = Some(id.time().minus(CONFIRMATION_TTL));
     let filter = Filter { request: Some(id), since, ..Filter::default() };
     let answers = members(http).into_iter().map(|member| {
-        let ask = JournalRequest::Last { limit: REQUEST_LINES, filter: filter.clone() };
+        let ask = JournalRequest::Last { limit: AUDIT_REQUEST_LINES_MAX, filter: filter.clone() };
         async move {
-            let answer = ask_server(http, &member, ask, AUDIT_ANSWER.into()).await;
+            let answer = ask_server(http, &member, ask, AUDIT_PAGE_TIMEOUT.into()).await;
             (member.name, answer)
         }
     });

@@ -43,7 +43,7 @@ fn piece(all: &[AuditRow], after: u64, limit: usize) -> JournalPage {
     JournalPage { rows, reached, reached_event, more: reached < end, end, cut: false }
 }
 
-fn world() -> [(Source, Vec<AuditRow>); 3] {
+fn server() -> [(Source, Vec<AuditRow>); 3] {
     [
         (None, lines(None, &[1, 2, 5, 9])),
         (Some(Some(ONE)), lines(Some(ONE), &[2, 2, 2, 7])),
@@ -70,13 +70,13 @@ fn place((_, row): &Sourced) -> (u64, Option<NodeId>, u64) {
 
 /// All pages of so many rows, each read from where the one before ended.
 fn pages(
-    world: &[(Source, Vec<AuditRow>)],
+    server: &[(Source, Vec<AuditRow>)],
     limit: usize,
     piece: impl Fn(&[AuditRow], u64) -> JournalPage,
 ) -> Vec<Sourced> {
     let (mut cursor, mut all) = (Cursor::default(), Vec::new());
     for _ in 0..60 {
-        let sources = world.iter().map(|(source, rows)| (*source, piece(rows, at(&cursor, *source))));
+        let sources = server.iter().map(|(source, rows)| (*source, piece(rows, at(&cursor, *source))));
         let merged = merge(sources.collect(), limit, false, &mut cursor);
         assert!(merged.rows.len() <= limit);
         all.extend(merged.rows);
@@ -89,19 +89,19 @@ fn pages(
 }
 
 #[test]
-fn pages_of_any_size_put_together_are_everything_once_and_in_order() {
-    let world = world();
-    let mut wanted: Vec<_> = world
+fn pages_of_any_size_return_every_row_once_in_order() {
+    let server = server();
+    let mut wanted: Vec<_> = server
         .iter()
         .flat_map(|(_, rows)| rows)
         .map(|row| (row.last_event.get(), row.node, row.seq))
         .collect();
     wanted.sort();
     for limit in 1..12 {
-        let all = pages(&world, limit, |rows, after| piece(rows, after, limit));
+        let all = pages(&server, limit, |rows, after| piece(rows, after, limit));
         assert_eq!(all.iter().map(place).collect::<Vec<_>>(), wanted, "{limit} at once");
         // The same where each look ends behind two lines, whether they fit or not.
-        let all = pages(&world, limit, |rows, after| piece(rows, after, 2));
+        let all = pages(&server, limit, |rows, after| piece(rows, after, 2));
         assert_eq!(
             all.iter().map(place).collect::<Vec<_>>(),
             wanted,
@@ -111,21 +111,22 @@ fn pages_of_any_size_put_together_are_everything_once_and_in_order() {
 }
 
 #[test]
-fn a_journal_whose_lines_have_seen_less_than_those_before_is_read_whole_and_in_its_order() {
-    let world = falling_world();
-    let whole: Vec<_> = pages(&world, 100, |rows, after| piece(rows, after, 100)).iter().map(place).collect();
-    for (source, rows) in &world {
+fn journal_with_regressing_event_ids_is_read_in_full_order() {
+    let server = falling_world();
+    let whole: Vec<_> =
+        pages(&server, 100, |rows, after| piece(rows, after, 100)).iter().map(place).collect();
+    for (source, rows) in &server {
         let own = |(_, node, _): &&(u64, Option<NodeId>, u64)| *node == source.flatten();
         let seqs: Vec<u64> = whole.iter().filter(own).map(|(_, _, seq)| *seq).collect();
         assert_eq!(seqs, rows.iter().map(|row| row.seq).collect::<Vec<_>>(), "{source:?}");
     }
     for limit in 1..20 {
-        let all = pages(&world, limit, |rows, after| piece(rows, after, limit));
+        let all = pages(&server, limit, |rows, after| piece(rows, after, limit));
         assert_eq!(all.iter().map(place).collect::<Vec<_>>(), whole, "{limit} at once");
     }
     // They stand behind the line that they were written behind, also among the last.
     let (mut cursor, last) = (Cursor::default(), 9);
-    let sources = world.iter().map(|(source, rows)| (*source, piece(rows, 0, 100))).collect();
+    let sources = server.iter().map(|(source, rows)| (*source, piece(rows, 0, 100))).collect();
     let merged = merge(sources, last, true, &mut cursor);
     assert_eq!(merged.rows.iter().map(place).collect::<Vec<_>>(), whole[whole.len() - last..]);
     let recovery = |row: &&Sourced| row.1.last_event == EventId::ZERO;
@@ -133,10 +134,10 @@ fn a_journal_whose_lines_have_seen_less_than_those_before_is_read_whole_and_in_i
 }
 
 #[test]
-fn the_last_rows_end_where_reading_on_begins() {
-    let world = world();
+fn tail_ends_where_follow_cursor_starts() {
+    let server = server();
     let mut cursor = Cursor::default();
-    let sources = || world.iter().map(|(source, rows)| (*source, piece(rows, 0, 100))).collect();
+    let sources = || server.iter().map(|(source, rows)| (*source, piece(rows, 0, 100))).collect();
     let merged = merge(sources(), 3, true, &mut cursor);
     let rows: Vec<u64> = merged.rows.iter().map(|(_, row)| row.last_event.get()).collect();
     assert_eq!(rows, [8, 8, 9]);
@@ -147,7 +148,7 @@ fn the_last_rows_end_where_reading_on_begins() {
 }
 
 #[test]
-fn what_was_read_of_a_journal_is_known_while_its_member_is_away_and_has_no_gap() {
+fn cached_journal_of_offline_member_is_served_without_gaps() {
     let (mirrors, filter) = (Mirrors::default(), Filter::default());
     let all = lines(Some(ONE), &[1, 2, 3, 4, 5]);
     assert!(mirrors.after(ONE, Some(0), &filter).is_none());
@@ -162,7 +163,7 @@ fn what_was_read_of_a_journal_is_known_while_its_member_is_away_and_has_no_gap()
 }
 
 #[test]
-fn a_cursor_that_is_none_is_told() {
+fn rejects_invalid_cursor() {
     for bad in ["", "x", "1.", "1.nod_x-2", "1.-"] {
         assert_eq!(bad.parse::<Cursor>(), Err(()), "{bad}");
     }

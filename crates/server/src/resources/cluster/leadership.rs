@@ -4,7 +4,7 @@ use super::{Executor, cluster, elsewhere, name_of, named};
 use crate::{
     audit::Ended,
     cluster::Cluster,
-    cluster::HANDOVER,
+    cluster::LEADER_TRANSFER_TIMEOUT,
     http::{
         Caller, Finished, Http, RawRequest, Reason, Result, Shown, Versioned, guarded_action, proof, refused,
     },
@@ -52,7 +52,7 @@ pub(crate) async fn handover(
     }
     let shown = explained(cluster, cluster.node_id(), to, false);
     guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
-        let handed = run.log().hand_over(to, &in_epoch(&confirmed), HANDOVER.into()).await;
+        let handed = run.log().hand_over(to, &in_epoch(&confirmed), LEADER_TRANSFER_TIMEOUT.into()).await;
         let handed = handed.map_err(|error| (error.is_unknown(), error.to_string()));
         came_of(handed, &name, run.log().head().event)
     })

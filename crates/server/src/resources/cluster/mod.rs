@@ -15,7 +15,7 @@ pub(crate) use remove::remove;
 
 use super::{backups, nodes::foreign_nodes, system::SEALED, tokens};
 use crate::{
-    cluster::PEER_REPORT,
+    cluster::PEER_HEALTH_REPORT_TIMEOUT,
     http::{
         ApiError, Caller, Http, RawRequest, Read, Result, Versioned, layers::forwarding, missing, refused,
         write,
@@ -37,7 +37,7 @@ use holdfast_types::{ByteSize, DurationMs, EventId, NodeId, Timestamp};
 use std::time::Duration;
 
 /// How long members are polled for the new master key.
-const MASTER_KEY_ASKED: DurationMs = DurationMs::from_secs(5);
+const MASTER_KEY_POLL_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// The interval in which another server is asked for its key.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -56,8 +56,8 @@ fn member(cluster: &Cluster, named: &str) -> Result<NodeId> {
 }
 
 /// The member that an action is about; by default this server.
-fn named(cluster: &Cluster, asked: &ClusterActRequest) -> Result<NodeId> {
-    asked.node.as_deref().map_or(Ok(cluster.node_id()), |named| member(cluster, named))
+fn named(cluster: &Cluster, body: &ClusterActRequest) -> Result<NodeId> {
+    body.node.as_deref().map_or(Ok(cluster.node_id()), |named| member(cluster, named))
 }
 
 /// The addresses of all members for clients, with their fingerprint: that of the authority, if this server has that.
@@ -76,11 +76,12 @@ pub(crate) async fn without_key(http: &Http) -> Vec<String> {
     let Some(cluster) = &http.cluster else { return Vec::new() };
     let (status, sealed) = (cluster.log().status(), http.core.head().event);
     let others = status.members.iter().filter(|(node, _)| **node != status.own);
-    let asked = others.map(|(node, member)| async move {
-        let opens = tokio::time::timeout(MASTER_KEY_ASKED.into(), opens(cluster, *node, member, sealed));
+    let requests = others.map(|(node, member)| async move {
+        let opens =
+            tokio::time::timeout(MASTER_KEY_POLL_TIMEOUT.into(), opens(cluster, *node, member, sealed));
         opens.await.is_err().then(|| name_of(cluster, *node))
     });
-    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+    futures_util::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Waits until a member has this event and can decrypt secrets. It reloads its key from time to time.
@@ -93,7 +94,7 @@ async fn opens(cluster: &Cluster, node: NodeId, member: &Member, sealed: EventId
             body: Bytes::new(),
             by: cluster.node_id(),
         };
-        let response = cluster.forward(node, member, ask, PEER_REPORT.into()).await.ok();
+        let response = cluster.forward(node, member, ask, PEER_HEALTH_REPORT_TIMEOUT.into()).await.ok();
         let ready = response.and_then(|response| serde_json::from_slice::<Ready>(&response.body).ok());
         let is_closed = |ready: &Ready| ready.reason.as_ref().is_some_and(|why| why.contains(SEALED));
         if ready.is_some_and(|ready| ready.applied >= sealed && !is_closed(&ready)) {
@@ -154,8 +155,8 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
         (cluster.contacts().all(), cluster.transport().health(), http.core.steady());
     let clocks = http.core.clocks().all;
     let heard = |node: &NodeId| {
-        let asked = contacts.get(node).map(|contact| contact.last_heard);
-        asked.max(health.get(node).and_then(|health| health.last_heard))
+        let last_contact = contacts.get(node).map(|contact| contact.last_heard);
+        last_contact.max(health.get(node).and_then(|health| health.last_heard))
     };
     let answers = |node: &&NodeId| matches!(reports.get(*node),Some(Ok(report))if report.takes_part());
     let answering = status.voters.iter().filter(answers).count();
@@ -246,7 +247,7 @@ pub(crate) async fn join_token(
         let hint = "stop it, and give it an address: holdfast cluster init --data-dir DIR --peer HOST:PORT";
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }
-    let asked: MemberJoinRequest = request.json()?;
+    let body: MemberJoinRequest = request.json()?;
     let (submission, before) = write::open(&http, &caller, &request)?;
     if before.is_some() {
         return Err(refused(
@@ -255,7 +256,7 @@ pub(crate) async fn join_token(
         ));
     }
     let secret = Secret::make(http.core.random());
-    let expires = http.core.now().plus(tokens::lifetime(asked.expires_in)?);
+    let expires = http.core.now().plus(tokens::lifetime(body.expires_in)?);
     let name = "member-join".parse().expect("a valid name");
     let token = NewToken { name, hash: secret.hash(), expires: Some(expires) };
     let executed = submission.submit(&http, Command::Cluster(ClusterCommand::CreateJoin { token })).await?;

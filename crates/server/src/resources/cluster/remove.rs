@@ -134,7 +134,7 @@ mod tests {
     use holdfast_types::EventId;
 
     #[test]
-    fn those_that_are_leaving_are_not_left() {
+    fn remaining_voters_exclude_leaving_members() {
         let id = NodeId::from_u128;
         let member = |removed: Option<u64>| MemberState {
             name: "a".parse().expect("a name"),

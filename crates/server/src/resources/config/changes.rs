@@ -11,7 +11,7 @@ use crate::http::{
     guarded_action::{bound, proof},
     missing, read, refused, submission,
 };
-use crate::{config::to_api, resources::instances::ACT_ROWS};
+use crate::{config::to_api, resources::instances::ACTION_LISTED_INSTANCES_MAX};
 use axum::extract::State;
 use holdfast_api::{
     ActRequest, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery, Code,
@@ -297,7 +297,9 @@ fn explain_break_glass(
             invariant: "published_as_approved".to_owned(),
             type_this: format!("{path} without review"),
         }],
-        facts: Value::Array(change.edits.values().take(ACT_ROWS).map(|each| fact(&each.edit)).collect()),
+        facts: Value::Array(
+            change.edits.values().take(ACTION_LISTED_INSTANCES_MAX).map(|each| fact(&each.edit)).collect(),
+        ),
         state: bound(content),
         reason: Reason::Required,
         ..Shown::default()

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_is_one_document_without_its_secrets() {
+    fn namespace_renders_as_one_document_without_secrets() {
         let rows = [
             ("db/password", ValueKind::Secret, "hunter2"),
             ("db/pool", ValueKind::Number, "5"),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_gets_the_form_that_it_wants_most() {
+    fn negotiates_most_preferred_format() {
         let offers = [
             Representation { form: 0, word: "rows", media: &["application/json"] },
             Representation { form: 1, word: "yaml", media: &["application/yaml", "text/yaml"] },

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn json_says_by_itself_what_it_is() {
+    fn infers_value_kind_from_json() {
         for (given, kind, previous) in [
             (json!("a"), ValueKind::String, "a"),
             (json!("a\nb"), ValueKind::Text, "a\nb"),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_stays_takes_no_newer_one_back() {
+    fn unchanged_secret_does_not_overwrite_newer_version() {
         let secret = Value::new(ValueKind::Secret, b"a", "", &[]).expect("a secret");
         let sealed = Arc::new(secret.sealed(&vec![1].into()));
         let held = Held::Value(sealed.clone());
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_of_its_kind_is_refused() {
+    fn rejects_value_that_does_not_match_kind() {
         assert_eq!(made(Some(ValueKind::Binary), json!("AAEC")), Ok((ValueKind::Binary, vec![0, 1, 2])));
         assert_eq!(made(Some(ValueKind::Number), json!("12")), Ok((ValueKind::Number, b"12".to_vec())));
         for (kind, value) in [

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_numbered_is_told_from_the_newest_on_and_each_once() {
+    fn numbered_items_are_listed_newest_first_once_each() {
         for count in 0..8 {
             for limit in 1..9 {
                 let mut query = PageQuery { limit: Some(limit), ..PageQuery::default() };

@@ -14,7 +14,7 @@ use crate::{
     config::history::CONFIG_PAGE_BYTES,
     config::history::{ClientStages, HistoricView, History, HistoryError, Version, VersionedValue},
     resources::config::change_to_api::CONFIG_DIFF_ROWS,
-    resources::config::values::CONFIG_DOCUMENT,
+    resources::config::values::CONFIG_DOCUMENT_BYTES,
 };
 use holdfast_api::{
     Code, CompareQuery, ComparedRow, ConfigRollbackRequest, Page, Problem, PublicationRow, ValueQuery,
@@ -184,7 +184,7 @@ impl PastValues {
                     bytes += one.entry.value().map_or(0, |value| value.size());
                     found.push(one);
                 }
-                if bytes > CONFIG_DOCUMENT {
+                if bytes > CONFIG_DOCUMENT_BYTES {
                     return Err(document_too_large());
                 }
             }
@@ -323,7 +323,7 @@ fn no_stages(why: &str) -> ApiError {
 }
 
 fn too_many_changes(release: u32) -> ApiError {
-    let (keys, bytes) = (limits::CONFIG_EDITS, limits::CONFIG_CHANGE_BYTES >> 20);
+    let (keys, bytes) = (limits::CONFIG_KEYS_PER_WRITE_MAX, limits::CONFIG_CHANGE_BYTES >> 20);
     let detail = format!(
         "more is different from release {release} than one write can have: {keys} keys, or {bytes} MiB"
     );
@@ -355,7 +355,7 @@ fn rollback_edits(
             read += next.2.as_ref().map_or(0, size);
             Some(next)
         })
-        .take(limits::CONFIG_EDITS)
+        .take(limits::CONFIG_KEYS_PER_WRITE_MAX)
         .collect();
         let versions = some
             .iter()
@@ -373,7 +373,8 @@ fn rollback_edits(
             };
             let expect = Some(Expect::Version(entry.version));
             bytes += if let Put::Set(value) = &put { value.size() } else { 0 };
-            if edits.len() == limits::CONFIG_EDITS || bytes > limits::CONFIG_CHANGE_BYTES as u64 {
+            if edits.len() == limits::CONFIG_KEYS_PER_WRITE_MAX || bytes > limits::CONFIG_CHANGE_BYTES as u64
+            {
                 return Ok((edits, true));
             }
             edits.push(Edit { key: key.clone(), put, expect });

@@ -5,7 +5,7 @@ use super::{
     values::{convert_edits, with_conditions},
     watch::as_client,
 };
-use crate::{config::to_api::by_whom, heartbeats::CONFIG_CLIENTS, heartbeats::CONFIG_CLIENTS_OF_ONE};
+use crate::{config::to_api::by_whom, heartbeats::CONFIG_CLIENTS, heartbeats::CONFIG_CLIENTS_PER_CALLER_MAX};
 use crate::{
     heartbeats::ReportError,
     http::{
@@ -133,8 +133,8 @@ pub(crate) async fn report_of_node(
 fn record(http: &Http, caller: &Caller, id: NamespaceId, word: ClientWord) -> Result<Versioned<ClientHeard>> {
     let ClientWord { client, event, release, trouble, stays } = word;
     let state = http.core.state();
-    if trouble.as_ref().is_some_and(|words| words.len() > limits::CONFIG_CLIENT_WORDS) {
-        let detail = format!("the words are longer than {} bytes", limits::CONFIG_CLIENT_WORDS);
+    if trouble.as_ref().is_some_and(|words| words.len() > limits::CONFIG_CLIENT_ERROR_BYTES) {
+        let detail = format!("the words are longer than {} bytes", limits::CONFIG_CLIENT_ERROR_BYTES);
         return Err(Problem::new(Code::InvalidRequest, detail).with_path("trouble").into());
     }
     let (wanted, _) = state.config.seen(id, Reader::Client(client.as_str())).release();
@@ -153,7 +153,7 @@ fn not_recorded(client: &ClientId, why: ReportError) -> ApiError {
             Problem::new(Code::Conflict, detail).with_hint(hint).into()
         }
         ReportError::TooManyOfOne => {
-            let most = CONFIG_CLIENTS_OF_ONE;
+            let most = CONFIG_CLIENTS_PER_CALLER_MAX;
             refused(Code::TooMany, format!("one token speaks for {most} clients at most"))
         }
         ReportError::TooMany => {

@@ -38,7 +38,7 @@ use std::sync::Arc;
 /// Bytes of values scanned for one page of a search; the next page continues the scan.
 const CONFIG_SEARCH_BYTES: u64 = 8 << 20;
 /// Bytes of values in one document.
-pub(super) const CONFIG_DOCUMENT: u64 = 8 << 20;
+pub(super) const CONFIG_DOCUMENT_BYTES: u64 = 8 << 20;
 
 /// Representations of the values of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,9 +240,9 @@ fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<Stri
             bytes += value.size();
             values.push((key, value.as_ref()));
         }
-        bytes <= CONFIG_DOCUMENT
+        bytes <= CONFIG_DOCUMENT_BYTES
     });
-    if bytes > CONFIG_DOCUMENT {
+    if bytes > CONFIG_DOCUMENT_BYTES {
         return Err(document_too_large());
     }
     Ok(documents::document(format, &values)?)
@@ -250,7 +250,7 @@ fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<Stri
 
 /// The document would be too large.
 pub(crate) fn document_too_large() -> ApiError {
-    let detail = format!("one document has at most {} bytes of values", CONFIG_DOCUMENT);
+    let detail = format!("one document has at most {} bytes of values", CONFIG_DOCUMENT_BYTES);
     Problem::new(Code::TooMany, detail).with_hint("choose some of them with ?prefix=").into()
 }
 
@@ -449,12 +449,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_of_a_search_ends_among_keys_that_have_no_value_any_more() {
+    fn search_page_can_end_among_deleted_keys() {
         let mut page = PageBuilder::up_to(None);
-        let passed = (0..limits::CONFIG_KEYS * limits::CONFIG_CHAIN).take_while(|_| {
-            page.skip();
-            !page.is_full()
-        });
-        assert!((limits::CONFIG_KEYS..200_000).contains(&passed.count()));
+        let passed =
+            (0..limits::CONFIG_LIFETIME_KEYS_MAX * limits::CONFIG_INHERITANCE_DEPTH_MAX).take_while(|_| {
+                page.skip();
+                !page.is_full()
+            });
+        assert!((limits::CONFIG_LIFETIME_KEYS_MAX..200_000).contains(&passed.count()));
     }
 }

@@ -188,8 +188,8 @@ async fn is_lost(http: &Http, event: EventId) -> bool {
         return false;
     }
     let Some(cluster) = &http.cluster else { return true };
-    let asked = cluster.log().linearizable();
-    let confirmed = tokio::time::timeout(LINEARIZABLE_WAIT.into(), asked).await;
+    let barrier = cluster.log().linearizable();
+    let confirmed = tokio::time::timeout(LINEARIZABLE_WAIT.into(), barrier).await;
     matches!(confirmed, Ok(Ok(newest)) if event > newest)
 }
 

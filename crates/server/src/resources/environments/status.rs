@@ -7,7 +7,7 @@ use crate::{
         apply::diff,
         deploys::{self, Snapshot},
         instances, nodes, releases, routes,
-        volumes::rows::Rows,
+        volumes::to_api::Rows,
     },
 };
 use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};

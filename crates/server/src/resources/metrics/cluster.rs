@@ -2,7 +2,7 @@
 
 use super::Page;
 use crate::{
-    cluster::PEER_CURRENT,
+    cluster::MEMBER_LIST_TTL,
     cluster::{Cluster, log_sizes::PARTS},
     http::Shared,
 };
@@ -26,7 +26,7 @@ pub(crate) fn authority(http: &Shared, page: &mut Page) {
     page.counter("leads_begun_total", "Times that this process began to sequence.", begun);
     // If the leader's disk hangs, a majority still answers it, but it can read nothing new.
     let is_heard =
-        status.as_ref().and_then(|it| it.heard).is_some_and(|heard| heard < Duration::from(PEER_CURRENT));
+        status.as_ref().and_then(|it| it.heard).is_some_and(|heard| heard < Duration::from(MEMBER_LIST_TTL));
     let quorum = is_heard || http.cluster.as_ref().is_none_or(|cluster| is_current(http, cluster));
     page.gauge("quorum", "1 if a leader with a majority behind it was heard lately.", u8::from(quorum));
     let way = http.cluster.as_ref().and_then(|cluster| cluster.why_not_ready(leads));
@@ -37,7 +37,7 @@ pub(crate) fn authority(http: &Shared, page: &mut Page) {
 }
 
 fn is_current(http: &Shared, cluster: &Cluster) -> bool {
-    cluster.age(&http.core).is_some_and(|age| age < Duration::from(PEER_CURRENT))
+    cluster.age(&http.core).is_some_and(|age| age < Duration::from(MEMBER_LIST_TTL))
 }
 
 pub(crate) fn members(http: &Shared, page: &mut Page) {
@@ -70,8 +70,8 @@ pub(crate) fn members(http: &Shared, page: &mut Page) {
         (cluster.contacts().all(), cluster.transport().health(), http.core.steady());
     page.head("member_contact_age_seconds", "gauge", "Since anything was heard of another member.");
     for node in status.members.keys().filter(|node| **node != status.own) {
-        let asked = contacts.get(node).map(|contact| contact.last_heard);
-        let heard = asked.max(health.get(node).and_then(|health| health.last_heard));
+        let last_contact = contacts.get(node).map(|contact| contact.last_heard);
+        let heard = last_contact.max(health.get(node).and_then(|health| health.last_heard));
         let Some(heard) = heard else { continue };
         let (id, name) = labels(node);
         let age = now.since(heard).as_ms() as f64 / 1000.0;

@@ -72,7 +72,7 @@ fn log_figures(http: &Shared, page: &mut Page) {
     page.gauge("command_queue", "Commands that wait to be decided.", http.core.queued());
     page.gauge("command_queue_limit", "Commands that may wait.", COMMAND_QUEUE);
     page.gauge("requests_remembered", "Verdicts within the horizon.", state.requests.len());
-    let kept = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_HORIZON).as_ms() / 1000;
+    let kept = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_ID_TTL).as_ms() / 1000;
     page.gauge("requests_remembered_seconds", "How old a request id may be.", kept);
     let trouble = u8::from(http.core.snapshot_trouble().is_some());
     page.gauge("snapshot_failed", "1 if the last snapshot could not be made.", trouble);

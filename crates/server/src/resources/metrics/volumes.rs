@@ -3,7 +3,7 @@
 use super::Page;
 use crate::{
     http::Shared,
-    resources::volumes::rows::{Rows, state_of},
+    resources::volumes::to_api::{Rows, state_of},
 };
 use holdfast_api::VolumeState;
 use std::cmp::Reverse;

@@ -2,7 +2,7 @@
 
 use crate::{
     http::{GuardedAction, Result, Shown, Write, bound, missing, refused},
-    resources::ADOPT_NAMED,
+    resources::ADOPT_LISTED_NAMES_MAX,
     resources::{instances, volumes::warnings},
 };
 use holdfast_api::{ActRequest, Code, Override};
@@ -30,7 +30,7 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
     }
     let movable = || state.instances_on(id).filter(|(id, _)| state.volumes.of_instance(*id).next().is_none());
     let held = || movable().map(|(_, found)| found).filter(|found| found.holds_memory());
-    let unique = held().filter(|found| state.is_unique(found)).take(ADOPT_NAMED).map(|found| {
+    let unique = held().filter(|found| state.is_unique(found)).take(ADOPT_LISTED_NAMES_MAX).map(|found| {
         let label = state.env_label(found.env);
         format!(
             "{label}/{} is unique and starts elsewhere: if {name} still runs, it runs twice",

@@ -97,7 +97,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
     let (agent, edge) = (seen.and_then(|seen| seen.agent.as_ref()), seen.and_then(|seen| seen.edge.as_ref()));
     let last_seen = [agent, edge].into_iter().flatten().map(|role| role.last).max();
     // In a large cluster the next renewal is due only after half of the lease.
-    let overdue = observed.lease().as_ms() / 2 + limits::LEASE_SLOT.as_ms();
+    let overdue = observed.lease().as_ms() / 2 + limits::LEASE_BATCH_INTERVAL.as_ms();
     let silent = last_seen.is_some_and(|last| now.since(last).as_ms() >= overdue);
     let word = match (node.health, node.state) {
         (NodeHealth::Offline, _) => "offline",

@@ -9,7 +9,7 @@ use crate::{
         log_relay::{Ask, LogRequests},
         refused, streams,
     },
-    resources::cluster::adopt::ADOPT_EDGES,
+    resources::cluster::adopt::ADOPT_DRAIN_TIMEOUT,
 };
 use axum::{
     extract::State,
@@ -20,15 +20,14 @@ use bytes::Bytes;
 use holdfast_api::{Code, NodeStreamQuery};
 use holdfast_domain::{State as Decided, node_plans, plan, state::PlanOrigin};
 use holdfast_types::{
-    DurationMs, Generation, NodeId,
-    history::Held,
-    limits,
+    DurationMs, Generation, NodeId, limits,
     plan::{EdgePlan, NodePlan, NodeRole},
+    plan_lineage::Held,
 };
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
 
-/// The longest interval of keep-alive comments on an idle stream of plans; less than [`super::STREAM_SILENCE`].
+/// The longest interval of keep-alive comments on an idle stream of plans; less than [`super::STREAM_READ_TIMEOUT`].
 const NODE_STREAM_PING: DurationMs = DurationMs::from_secs(20);
 
 /// `GET /v1/node/agent-stream`
@@ -76,7 +75,7 @@ async fn answer(
         return Err(refused(Code::Conflict, why));
     }
     let is_ours = standing == PlanOrigin::Own;
-    let wait = Duration::from(ADOPT_EDGES);
+    let wait = Duration::from(ADOPT_DRAIN_TIMEOUT);
     let comes_over = (!is_ours && role == NodeRole::Agent).then(|| Instant::now() + wait);
     let held = if is_ours { held.generation } else { Generation::ZERO };
     let permit = http.node_streams.take()?;

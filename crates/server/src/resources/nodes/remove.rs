@@ -8,7 +8,7 @@ use crate::{
     http::{
         GuardedAction, Result, Shown, Write, bound, missing, proof, refused, submission::would_be_refused,
     },
-    resources::ADOPT_NAMED,
+    resources::ADOPT_LISTED_NAMES_MAX,
     resources::{instances, volumes::warnings},
 };
 use holdfast_api::{ActRequest, Code, Override};
@@ -93,7 +93,7 @@ fn touched(state: &State, id: NodeId, of: &BTreeMap<String, u32>) -> Vec<String>
     for instance in state.instances.values().filter(|instance| instance.is_live()) {
         *all.entry(format!("{}/{}", state.env_label(instance.env), instance.process)).or_default() += 1;
     }
-    let named = of.iter().take(ADOPT_NAMED).map(|(label, here)| {
+    let named = of.iter().take(ADOPT_LISTED_NAMES_MAX).map(|(label, here)| {
         let all = all.get(label).copied().unwrap_or(0).max(*here);
         format!("{label}: {here} of {all} instances are there")
     });

@@ -18,7 +18,7 @@ use crate::http::{
 };
 use crate::{
     cluster::{Cluster, Forwarded},
-    resources::logs::ASK_WAIT,
+    resources::logs::AGENT_REQUEST_TIMEOUT,
 };
 use axum::{
     body::BodyDataStream,
@@ -147,13 +147,13 @@ impl Copy {
     /// Sends the ask to the agent, and waits until it begins to answer.
     async fn begin(&self, http: &Http, mut parts: Parts) -> Result<mpsc::Receiver<Bytes>> {
         let (begun, begins) = oneshot::channel();
-        let (pieces, answer) = mpsc::channel(limits::ASK_PIECES);
+        let (pieces, answer) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
         let _withdraw = http.log_relay.register_as(self.ask.ask, self.node, begun, pieces);
         let no_answer = |why: &str| {
             let detail = format!("the agent on node {} {why}, so nothing was copied", self.node_name);
             refused(Code::Unavailable, detail).with_hint("holdfast nodes")
         };
-        let asked = async {
+        let exchange = async {
             if let Err(why) = http.log_relay.tell(self.node, Ask::Copy(self.ask.clone())) {
                 let cluster = http.cluster.as_ref().ok_or_else(|| no_answer(why))?;
                 parts.headers.insert(ASK, self.ask.ask.into());
@@ -161,8 +161,8 @@ impl Copy {
             }
             begins.await.map_err(|_| no_answer("gave no answer"))
         };
-        let late = |_| no_answer(&format!("did not answer this server within {}", ASK_WAIT));
-        timeout(ASK_WAIT.into(), asked).await.map_err(late)??;
+        let late = |_| no_answer(&format!("did not answer this server within {}", AGENT_REQUEST_TIMEOUT));
+        timeout(AGENT_REQUEST_TIMEOUT.into(), exchange).await.map_err(late)??;
         Ok(answer)
     }
 
@@ -179,8 +179,8 @@ impl Copy {
         let (Some(ask), Some(_)) = (ask, &server) else {
             return Err(refused(Code::Unavailable, "agents do not know the address of that server"));
         };
-        let told = http.log_relay.tell(self.node, Ask::Copy(CopyAsk { ask, server, ..self.ask }));
-        told.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
+        let sent = http.log_relay.tell(self.node, Ask::Copy(CopyAsk { ask, server, ..self.ask }));
+        sent.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
     }
 }
 
@@ -188,9 +188,9 @@ impl Copy {
 async fn ask_others(cluster: &Cluster, parts: Parts) -> Option<()> {
     let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
     let others = status.members.keys().filter(|node| **node != status.own);
-    let mut asked: FuturesUnordered<_> =
+    let mut requests: FuturesUnordered<_> =
         others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();
-    while !asked.next().await?.is_ok_and(|answer| answer.status().is_success()) {}
+    while !requests.next().await?.is_ok_and(|answer| answer.status().is_success()) {}
     Some(())
 }
 
@@ -219,7 +219,7 @@ impl Drop for Draining {
     fn drop(&mut self) {
         let Some(mut body) = self.0.take() else { return };
         let rest = async move { while let Some(Ok(_)) = body.next().await {} };
-        tokio::spawn(timeout(ASK_WAIT.into(), rest));
+        tokio::spawn(timeout(AGENT_REQUEST_TIMEOUT.into(), rest));
     }
 }
 

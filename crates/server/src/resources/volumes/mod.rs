@@ -2,11 +2,11 @@
 //!
 //! Usage and room come from leases, which only the leader has. So it answers these reads too.
 
-pub(crate) mod acts;
+pub(crate) mod agent_api;
 pub(crate) mod copy;
-pub(crate) mod node;
-pub(crate) mod rows;
+pub(crate) mod restore_delete;
 pub(crate) mod store;
+pub(crate) mod to_api;
 pub(crate) mod warnings;
 
 use super::{
@@ -28,8 +28,8 @@ use holdfast_types::{
     Name, OrgId, VolumeId,
     manifest::{self, Manifest},
 };
-use rows::Rows;
 use std::sync::Arc;
+use to_api::Rows;
 
 /// A volume that a path names.
 pub(crate) struct VolumeRef {
@@ -93,7 +93,7 @@ pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<Vo
     let is_wanted = |volume: &Volume| {
         let fits = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
         (volume.org == org && (*deleted || !volume.is_gone()))
-            && rows::place(volume).is_some_and(|place| fits(app, &place.0) && fits(env, &place.1))
+            && to_api::place(volume).is_some_and(|place| fits(app, &place.0) && fits(env, &place.1))
     };
     let wanted = read.state.volumes.all.iter().filter(|(_, volume)| is_wanted(volume));
     let keyed = wanted.map(|(id, volume)| (format!("{} {id}", volume.label), (*id, volume)));

@@ -139,11 +139,11 @@ fn merged(old: Option<&BackupStore>, request: BackupStoreRequest) -> Result<Back
     let password = password.or_else(|| Some(old?.password.clone())).unwrap_or_default();
     // restic trims the password that it reads from a file.
     if password.is_empty()
-        || password.len() > limits::REGISTRY_SECRET
+        || password.len() > limits::REGISTRY_SECRET_BYTES
         || password.contains(char::is_control)
         || password.trim() != password
     {
-        let most = limits::REGISTRY_SECRET;
+        let most = limits::REGISTRY_SECRET_BYTES;
         return Err(invalid(
             "password",
             format!("a password is one line of 1 to {most} bytes, without spaces around it"),
@@ -169,8 +169,8 @@ fn variables(
                 format!("a store takes only {}", BACKUP_STORE_VARIABLES.join(", ")),
             ));
         }
-        if value.len() > limits::REGISTRY_SECRET || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
-            let most = limits::REGISTRY_SECRET;
+        if value.len() > limits::REGISTRY_SECRET_BYTES || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+            let most = limits::REGISTRY_SECRET_BYTES;
             return Err(invalid(
                 "credentials",
                 format!("{name} must be at most {most} ASCII characters without spaces"),

@@ -1,7 +1,7 @@
 //! What applying a manifest, or an act on a node, means for volumes.
 
-use super::rows::{handle, node_name};
-use crate::{resources::ADOPT_NAMED, resources::apply::diff};
+use super::to_api::{handle, node_name};
+use crate::{resources::ADOPT_LISTED_NAMES_MAX, resources::apply::diff};
 use holdfast_domain::{State, plan::Observed, state::Release};
 use holdfast_types::{
     EnvId, Name, NodeId,
@@ -103,13 +103,13 @@ pub(crate) fn unknown_on(state: &State, observed: &Observed, node: NodeId) -> Op
 /// The same of the first nodes that have such volumes.
 pub(crate) fn unknown(state: &State, observed: &Observed) -> Vec<String> {
     let texts = state.nodes.keys().filter_map(|node| unknown_on(state, observed, *node));
-    texts.take(ADOPT_NAMED).collect()
+    texts.take(ADOPT_LISTED_NAMES_MAX).collect()
 }
 
 /// The volumes that stay on a node that is disabled or lost.
 pub(crate) fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     let current = state.volumes.on_node(node).filter(|(_, volume)| volume.is_current());
-    current.take(ADOPT_NAMED).map(move |(id, volume)| {
+    current.take(ADOPT_LISTED_NAMES_MAX).map(move |(id, volume)| {
         format!(
             "volume {} stays on {}, and its process starts nowhere else until: holdfast volumes restore {} --to NODE",
             volume.label,
@@ -125,5 +125,5 @@ pub(crate) fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = St
     let text = |(id, label)| {
         format!("the fenced volume {label} ({id}) is given up with its snapshots; its backups stay")
     };
-    fenced.take(ADOPT_NAMED).map(|(id, volume)| (id, &volume.label)).map(text)
+    fenced.take(ADOPT_LISTED_NAMES_MAX).map(|(id, volume)| (id, &volume.label)).map(text)
 }

@@ -1,7 +1,7 @@
 //! Changes of configuration: from a draft to a release, and everything that keeps them from it.
 
-use super::desk::{Desk, drafted, key, org, path, problem, reviewed, reviewed_by, set};
-use crate::http_api::world::{FOREIGN, World, name};
+use super::review_fixture::{Desk, drafted, key, org, path, problem, reviewed, reviewed_by, set};
+use crate::http_api::test_server::{FOREIGN, TestServer, name};
 use holdfast_api::{
     ActDone, ActRequest, ApproveRequest, AuditQuery, ChangeEdit, ChangeRow, ChangeStage, ChangesQuery, Code,
     CommentRequest, ConfirmedBy, DraftRequest, EditBody, PutBody, RejectRequest, ScheduleRequest,
@@ -28,16 +28,16 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
     let drafted = row(&desk, change).await;
     assert_eq!((drafted.stage, drafted.hash, drafted.keys), (ChangeStage::Draft, None, 2));
     assert_eq!((drafted.author.name.as_str(), drafted.namespace), ("cid", path("shop/prod")));
-    let (main, id) = (org(), desk.world.id());
+    let (main, id) = (org(), desk.test_server.id());
     let submitted =
         desk.as_("cid").order(routes::CHANGE_SUBMIT, &[&main, &change], id).await.expect("submitted");
     assert_eq!(kinds(&submitted), ["change.submitted", "request.decided"]);
     let again =
         desk.as_("cid").order(routes::CHANGE_SUBMIT, &[&main, &change], id).await.expect("the same answer");
     assert_eq!(again.event, submitted.event);
-    let said = CommentRequest { text: "why this port?".into() };
+    let comment = CommentRequest { text: "why this port?".into() };
     desk.as_("bob")
-        .write(routes::CHANGE_COMMENT, &[&main, &change], desk.world.id(), &said)
+        .write(routes::CHANGE_COMMENT, &[&main, &change], desk.test_server.id(), &comment)
         .await
         .expect("said");
 
@@ -53,7 +53,7 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
     assert_eq!(problem(desk.publish("cid", change).await).code, Code::NotAReviewer);
     assert_eq!(desk.holds("db/host"), None, "nothing yet");
 
-    let id = desk.world.id();
+    let id = desk.test_server.id();
     let published =
         desk.as_("bob").order(routes::CHANGE_PUBLISH, &[&main, &change], id).await.expect("published");
     assert_eq!(kinds(&published), ["change.published", "request.decided"]);
@@ -72,7 +72,7 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
 }
 
 #[tokio::test]
-async fn what_is_approved_is_what_was_looked_at_by_somebody_who_may() {
+async fn approval_requires_reviewed_revision_and_permission() {
     let desk = Desk::new().await;
     let change = desk.submitted("ann", vec![set("a", "1")]).await;
     let first = desk.seen(change).await;
@@ -83,9 +83,10 @@ async fn what_is_approved_is_what_was_looked_at_by_somebody_who_may() {
         assert_eq!(refused.code, Code::NotAReviewer, "{refused:?}");
     }
     // The first owner's token belongs to no user, so it does not count for four eyes.
-    let (main, id) = (org(), || desk.world.id());
-    let nobody =
-        problem(desk.world.owner().write(routes::CHANGE_APPROVE, &[&main, &change], id(), &first).await);
+    let (main, id) = (org(), || desk.test_server.id());
+    let nobody = problem(
+        desk.test_server.owner().write(routes::CHANGE_APPROVE, &[&main, &change], id(), &first).await,
+    );
     assert_eq!(nobody.code, Code::FourEyes, "{nobody:?}");
     let bob = desk.as_("bob");
     for (hash, code) in [("0".repeat(64), Code::BaseMoved), ("00".into(), Code::InvalidRequest)] {
@@ -122,7 +123,7 @@ async fn what_is_approved_is_what_was_looked_at_by_somebody_who_may() {
 }
 
 #[tokio::test]
-async fn a_named_member_reviews_whatever_its_role_is() {
+async fn named_reviewer_can_review_regardless_of_role() {
     let desk = Desk::new().await;
     desk.settings("shop/prod", reviewed_by(&[desk.person("vic")])).await;
     let change = desk.submitted("ann", vec![set("a", "1")]).await;
@@ -138,13 +139,14 @@ async fn a_named_member_reviews_whatever_its_role_is() {
     // Other read-only users cannot take part.
     desk.settings("shop/prod", reviewed()).await;
     let change = desk.submitted("cid", vec![set("b", "1")]).await;
-    let (main, said) = (org(), CommentRequest { text: "hello".into() });
+    let (main, comment) = (org(), CommentRequest { text: "hello".into() });
     let vic = desk.as_("vic");
-    let refused = problem(vic.write(routes::CHANGE_COMMENT, &[&main, &change], desk.world.id(), &said).await);
+    let refused =
+        problem(vic.write(routes::CHANGE_COMMENT, &[&main, &change], desk.test_server.id(), &comment).await);
     assert_eq!(refused.code, Code::NotAReviewer, "{refused:?}");
     let request = DraftRequest { title: "mine".into(), edits: vec![set("b", "2")] };
     let at = path("shop/prod");
-    let refused = problem(vic.write(routes::DRAFT, &[&main, &at], desk.world.id(), &request).await);
+    let refused = problem(vic.write(routes::DRAFT, &[&main, &at], desk.test_server.id(), &request).await);
     assert_eq!(refused.code, Code::Forbidden, "{refused:?}");
     // Read-only users cannot publish where direct writes are allowed, either.
     let open =
@@ -155,17 +157,17 @@ async fn a_named_member_reviews_whatever_its_role_is() {
 }
 
 #[tokio::test]
-async fn a_moved_base_voids_approvals_and_is_shown_with_its_values() {
+async fn base_change_voids_approvals_and_shows_its_values() {
     let desk = Desk::new().await;
     let base = desk.submitted("cid", vec![set("a", "one"), set("b", json!({ "x": 1 }))]).await;
     desk.approve("bob", base).await.expect("approved");
     desk.publish("bob", base).await.expect("published");
     let late = desk.submitted("cid", vec![set("a", "mine"), set("c", "new")]).await;
     desk.approve("bob", late).await.expect("approved");
-    let (main, at) = (org(), Some(desk.world.clock.now().plus(DurationMs::from_secs(60))));
+    let (main, at) = (org(), Some(desk.test_server.clock.now().plus(DurationMs::from_secs(60))));
     let schedule = ScheduleRequest { at };
     desk.as_("bob")
-        .write(routes::CHANGE_SCHEDULE, &[&main, &late], desk.world.id(), &schedule)
+        .write(routes::CHANGE_SCHEDULE, &[&main, &late], desk.test_server.id(), &schedule)
         .await
         .expect("scheduled");
     assert_eq!(row(&desk, late).await.scheduled, at);
@@ -192,10 +194,13 @@ async fn a_moved_base_voids_approvals_and_is_shown_with_its_values() {
     assert_eq!(problem(desk.publish("bob", late).await).code, Code::BaseMoved);
     let rebase = ChangeEdit { rebase: true, ..ChangeEdit::default() };
     desk.as_("cid")
-        .write(routes::CHANGE_EDIT, &[&main, &late], desk.world.id(), &rebase)
+        .write(routes::CHANGE_EDIT, &[&main, &late], desk.test_server.id(), &rebase)
         .await
         .expect("rebased");
-    desk.as_("cid").order(routes::CHANGE_SUBMIT, &[&main, &late], desk.world.id()).await.expect("submitted");
+    desk.as_("cid")
+        .order(routes::CHANGE_SUBMIT, &[&main, &late], desk.test_server.id())
+        .await
+        .expect("submitted");
     desk.approve("bob", late).await.expect("approved anew");
     desk.publish("bob", late).await.expect("published");
     assert_eq!(desk.holds("a").as_deref(), Some("mine"));
@@ -207,12 +212,16 @@ async fn a_moved_base_voids_approvals_and_is_shown_with_its_values() {
 }
 
 #[tokio::test]
-async fn what_shows_again_without_a_value_is_told_before_it_is_approved() {
+async fn inherited_fallback_value_is_shown_before_approval() {
     let desk = Desk::new().await;
     let published = async |at: &str, value: &str| {
         let request = WriteRequest { edits: vec![set("a", value)], note: String::new(), only_if: Vec::new() };
         let of: PathParams<'_> = &[&org(), &path(at)];
-        desk.world.owner().write(routes::VALUES_WRITE, of, desk.world.id(), &request).await.expect("written");
+        desk.test_server
+            .owner()
+            .write(routes::VALUES_WRITE, of, desk.test_server.id(), &request)
+            .await
+            .expect("written");
     };
     published("shop", "everywhere").await;
     let change = desk.submitted("cid", vec![set("a", "here")]).await;
@@ -229,18 +238,18 @@ async fn what_shows_again_without_a_value_is_told_before_it_is_approved() {
     }
     published("shop", "everywhere else").await;
     let change = desk.draft("cid", vec![inherit]).await;
-    let told = display::difference(&desk.as_("vic").change(&org(), change).await.expect("a change"));
-    assert_eq!(told, ["  ~ a = here → everywhere else", "      what shop has shows again"]);
+    let summary = display::difference(&desk.as_("vic").change(&org(), change).await.expect("a change"));
+    assert_eq!(summary, ["  ~ a = here → everywhere else", "      what shop has shows again"]);
 }
 
 #[tokio::test]
-async fn a_change_is_held_against_what_goes_out_and_not_against_what_most_still_read() {
+async fn change_is_diffed_against_release_being_rolled_out() {
     let desk = Desk::new().await;
     let publish = async |value: &str, stages: &str| {
         let change = desk.submitted("cid", vec![set("a", value)]).await;
         desk.approve("bob", change).await.expect("approved");
         let request = StagedPublishRequest { stages: stages.parse().expect("stages") };
-        let id = desk.world.id();
+        let id = desk.test_server.id();
         desk.as_("bob")
             .write(routes::CHANGE_ROLLOUT, &[&org(), &change], id, &request)
             .await
@@ -257,10 +266,10 @@ async fn a_change_is_held_against_what_goes_out_and_not_against_what_most_still_
 }
 
 #[tokio::test]
-async fn rejected_and_withdrawn_changes_say_why() {
+async fn rejected_and_withdrawn_changes_include_reason() {
     let desk = Desk::new().await;
     let change = desk.submitted("cid", vec![set("a", "1")]).await;
-    let (main, id) = (org(), || desk.world.id());
+    let (main, id) = (org(), || desk.test_server.id());
     let no = |reason: &str| RejectRequest { revision: 1, reason: reason.into() };
     let bob = desk.as_("bob");
     let silent = problem(bob.write(routes::CHANGE_REJECT, &[&main, &change], id(), &no(" ")).await);
@@ -278,31 +287,31 @@ async fn rejected_and_withdrawn_changes_say_why() {
     let late = problem(desk.as_("cid").order(routes::CHANGE_SUBMIT, &[&main, &change], id()).await);
     assert!(late.code == Code::Conflict && late.detail.ends_with("is withdrawn"), "{late:?}");
     let steps = desk.as_("vic").change(&main, change).await.expect("a change").steps;
-    let said: Vec<&str> = steps.iter().map(|step| step.text.as_str()).collect();
-    assert_eq!(said, ["", "revision 1", "too early", "revision 2", "not needed"]);
+    let texts: Vec<&str> = steps.iter().map(|step| step.text.as_str()).collect();
+    assert_eq!(texts, ["", "revision 1", "too early", "revision 2", "not needed"]);
 }
 
 #[tokio::test]
-async fn changes_are_listed_newest_first_by_page_namespace_and_reviewer() {
+async fn lists_changes_newest_first_with_paging_and_filters() {
     let desk = Desk::new().await;
     desk.namespace("other", Settings::default()).await;
     let mut all = Vec::new();
     for nth in 0..5 {
-        desk.world.clock.advance(DurationMs::from_ms(1));
+        desk.test_server.clock.advance(DurationMs::from_ms(1));
         all.push(desk.draft("cid", vec![set(&format!("k{nth}"), nth)]).await);
     }
     let (main, other) = (org(), path("other"));
-    desk.world.clock.advance(DurationMs::from_ms(1));
+    desk.test_server.clock.advance(DurationMs::from_ms(1));
     let request = DraftRequest { title: "elsewhere".into(), edits: vec![set("a", 1)] };
     let receipt = desk
         .as_("cid")
-        .write(routes::DRAFT, &[&main, &other], desk.world.id(), &request)
+        .write(routes::DRAFT, &[&main, &other], desk.test_server.id(), &request)
         .await
         .expect("drafted");
     all.push(drafted(&receipt));
     let gone = WithdrawRequest::default();
     desk.as_("cid")
-        .write(routes::CHANGE_WITHDRAW, &[&main, &all[0]], desk.world.id(), &gone)
+        .write(routes::CHANGE_WITHDRAW, &[&main, &all[0]], desk.test_server.id(), &gone)
         .await
         .expect("withdrawn");
     all.reverse();
@@ -319,14 +328,14 @@ async fn changes_are_listed_newest_first_by_page_namespace_and_reviewer() {
     assert_eq!(ids(asked(of_other).await.expect("rows")), all[..1]);
     let nowhere = ChangesQuery { namespace: Some(path("nowhere")), ..every.clone() };
     assert_eq!(problem(asked(nowhere).await).code, Code::NotFound);
-    let wrong = desk.world.bare("GET", "/v1/orgs/main/changes?cursor=x").bearer_auth("hf_vic");
-    assert_eq!(crate::http_api::world::problem(wrong).await.1.code, Code::InvalidRequest);
-    let foreign = desk.world.client(FOREIGN).change(&name("other"), all[0]).await;
+    let wrong = desk.test_server.bare("GET", "/v1/orgs/main/changes?cursor=x").bearer_auth("hf_vic");
+    assert_eq!(crate::http_api::test_server::problem(wrong).await.1.code, Code::InvalidRequest);
+    let foreign = desk.test_server.client(FOREIGN).change(&name("other"), all[0]).await;
     assert_eq!(problem(foreign).code, Code::NotFound, "a change of another org");
 }
 
 #[tokio::test]
-async fn a_difference_larger_than_an_answer_comes_in_pieces() {
+async fn large_diff_is_paginated() {
     let desk = Desk::new().await;
     let large = |fill: &str| fill.repeat(900 << 10);
     let two = |fill: &str| vec![set("a", large(fill)), set("b", large(fill))];
@@ -335,7 +344,7 @@ async fn a_difference_larger_than_an_answer_comes_in_pieces() {
     desk.publish("bob", first).await.expect("published");
     let second = desk.submitted("cid", two("y")).await;
     let url = format!("/v1/orgs/main/changes/{second}");
-    let piece = desk.world.bare("GET", &url).bearer_auth("hf_vic").send().await.expect("an answer");
+    let piece = desk.test_server.bare("GET", &url).bearer_auth("hf_vic").send().await.expect("an answer");
     let piece: holdfast_api::ChangeView = piece.json().await.expect("a change");
     assert_eq!((piece.edits.len(), piece.next), (1, Some(key("a"))));
     let whole = desk.as_("vic").change(&org(), second).await.expect("all of it");
@@ -345,48 +354,52 @@ async fn a_difference_larger_than_an_answer_comes_in_pieces() {
     let request = DraftRequest { title: "too large".into(), edits: proposal };
     let at = path("shop/prod");
     let refused =
-        problem(desk.as_("cid").write(routes::DRAFT, &[&org(), &at], desk.world.id(), &request).await);
+        problem(desk.as_("cid").write(routes::DRAFT, &[&org(), &at], desk.test_server.id(), &request).await);
     assert_eq!((refused.code, refused.path.as_deref()), (Code::InvalidValue, Some("a")), "{refused:?}");
 }
 
 #[tokio::test]
-async fn a_schedule_is_in_the_future_and_of_what_is_approved() {
+async fn schedule_requires_future_time_and_approved_change() {
     let desk = Desk::new().await;
     let change = desk.submitted("cid", vec![set("a", "1")]).await;
-    let (main, now) = (org(), desk.world.clock.now());
+    let (main, now) = (org(), desk.test_server.clock.now());
     let bob = desk.as_("bob");
     let at = |seconds| ScheduleRequest { at: Some(now.plus(DurationMs::from_secs(seconds))) };
     let early =
-        problem(bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.world.id(), &at(60)).await);
+        problem(bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &at(60)).await);
     assert_eq!(early.code, Code::ApprovalsMissing);
     desk.approve("bob", change).await.expect("approved");
     for seconds in [0, 400 * 24 * 3600] {
         let wrong = problem(
-            bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.world.id(), &at(seconds)).await,
+            bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &at(seconds)).await,
         );
         assert_eq!(wrong.code, Code::InvalidRequest, "{wrong:?}");
     }
     let cid = problem(
-        desk.as_("cid").write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.world.id(), &at(60)).await,
+        desk.as_("cid")
+            .write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &at(60))
+            .await,
     );
     assert_eq!(cid.code, Code::NotAReviewer);
-    bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.world.id(), &at(60)).await.expect("scheduled");
+    bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &at(60))
+        .await
+        .expect("scheduled");
     let never = ScheduleRequest::default();
-    bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.world.id(), &never)
+    bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &never)
         .await
         .expect("not any more");
     assert_eq!(row(&desk, change).await.scheduled, None);
 }
 
 /// A figure of the server.
-async fn figure(world: &World, name: &str) -> String {
-    let page = world.figures().await;
+async fn figure(test_server: &TestServer, name: &str) -> String {
+    let page = test_server.figures().await;
     let line = page.lines().find_map(|line| line.strip_prefix(&format!("holdfast_{name} ")));
     line.unwrap_or_else(|| panic!("no {name} in {page}")).to_owned()
 }
 
 #[tokio::test]
-async fn break_glass_is_explained_confirmed_with_its_own_scope_and_loud() {
+async fn break_glass_needs_confirmation_and_scope_and_is_reported() {
     let desk = Desk::new().await;
     let change = desk.draft("cid", vec![set("limit", 10)]).await;
     let url = format!("/v1/orgs/main/changes/{change}/break-glass");
@@ -395,27 +408,27 @@ async fn break_glass_is_explained_confirmed_with_its_own_scope_and_loud() {
         acknowledge: acknowledge.iter().map(ToString::to_string).collect(),
     };
     let typed = "shop/prod without review";
-    assert_eq!(figure(&desk.world, "config_break_glass_age_seconds").await, "+Inf");
-    let developer = desk.as_("cid").explain_act(&url, desk.world.id(), &body(&[])).await;
+    assert_eq!(figure(&desk.test_server, "config_break_glass_age_seconds").await, "+Inf");
+    let developer = desk.as_("cid").explain_act(&url, desk.test_server.id(), &body(&[])).await;
     assert_eq!(problem(developer).code, Code::Forbidden);
     let bare =
-        problem(desk.as_("ann").run_act::<ActDone>(&url, desk.world.id(), None, &body(&[typed])).await);
+        problem(desk.as_("ann").run_act::<ActDone>(&url, desk.test_server.id(), None, &body(&[typed])).await);
     assert_eq!(bare.code, Code::ConfirmationRequired);
 
     let confirm = async |called: &str, acknowledge: &[&str]| {
-        let (client, id) = (desk.as_(called), desk.world.id());
-        let told = client.explain_act(&url, id, &body(&[])).await.expect("explained");
-        let by = (told.token.as_str(), ConfirmedBy::Script);
+        let (client, id) = (desk.as_(called), desk.test_server.id());
+        let explanation = client.explain_act(&url, id, &body(&[])).await.expect("explained");
+        let by = (explanation.token.as_str(), ConfirmedBy::Script);
         let done = client.run_act::<ActDone>(&url, id, Some(by), &body(acknowledge)).await;
-        (told, done)
+        (explanation, done)
     };
-    let (told, silent) = confirm("ann", &[]).await;
+    let (explanation, silent) = confirm("ann", &[]).await;
     assert_eq!(problem(silent).code, Code::AcknowledgementRequired);
     assert_eq!(
-        (told.overrides[0].type_this.as_str(), told.facts[0]["becomes"].as_str()),
+        (explanation.overrides[0].type_this.as_str(), explanation.facts[0]["becomes"].as_str()),
         (typed, Some("10"))
     );
-    assert!(told.will[1].contains("0 of the 1 approvals"), "{told:?}");
+    assert!(explanation.will[1].contains("0 of the 1 approvals"), "{explanation:?}");
     desk.service("robot", &["confirm:cluster.handover"]).await;
     let (_, without) = confirm("robot", &[typed]).await;
     let without = problem(without);
@@ -426,16 +439,21 @@ async fn break_glass_is_explained_confirmed_with_its_own_scope_and_loud() {
     assert!(done.expect("published").done.contains("without review (the shop is down)"));
     assert_eq!(desk.holds("limit").as_deref(), Some("10"));
 
-    assert_eq!(figure(&desk.world, "config_break_glass_total").await, "1");
-    assert_eq!(figure(&desk.world, "config_break_glass_age_seconds").await, "0");
-    let rows =
-        desk.world.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
+    assert_eq!(figure(&desk.test_server, "config_break_glass_total").await, "1");
+    assert_eq!(figure(&desk.test_server, "config_break_glass_age_seconds").await, "0");
+    let rows = desk
+        .test_server
+        .owner()
+        .read_with(routes::AUDIT, &[], &AuditQuery::default())
+        .await
+        .expect("a page")
+        .rows;
     let loud =
         rows.iter().find(|row| row.act.as_deref().is_some_and(|act| act.contains("change.break_glass")));
     let loud = loud.expect("in the audit");
     assert_eq!(loud.confirmation.as_ref().map(|given| given.kind.as_str()), Some("service"));
-    for told in ["the shop is down", "shop/prod", &change.to_string()] {
-        assert!(loud.reason.contains(told), "{told}: {loud:?}");
+    for explanation in ["the shop is down", "shop/prod", &change.to_string()] {
+        assert!(loud.reason.contains(explanation), "{explanation}: {loud:?}");
     }
     let view = desk.as_("vic").change(&org(), change).await.expect("a change");
     let last = view.steps.last().expect("a step");
@@ -443,7 +461,7 @@ async fn break_glass_is_explained_confirmed_with_its_own_scope_and_loud() {
 }
 
 #[tokio::test]
-async fn what_would_not_be_published_is_not_explained() {
+async fn explain_fails_for_unpublishable_change() {
     let desk = Desk::new().await;
     let [one, two] =
         [desk.draft("cid", vec![set("a", 1)]).await, desk.submitted("cid", vec![set("a", 2)]).await];
@@ -451,14 +469,14 @@ async fn what_would_not_be_published_is_not_explained() {
     desk.publish("bob", two).await.expect("published");
     let explain = async |change: ChangeId| {
         let url = format!("/v1/orgs/main/changes/{change}/break-glass");
-        problem(desk.as_("ann").explain_act(&url, desk.world.id(), &ActRequest::default()).await)
+        problem(desk.as_("ann").explain_act(&url, desk.test_server.id(), &ActRequest::default()).await)
     };
     assert_eq!(explain(one).await.code, Code::BaseMoved);
     assert_eq!(explain(two).await.code, Code::Conflict);
 }
 
 #[tokio::test]
-async fn the_audit_names_change_and_namespace_and_shows_no_value() {
+async fn audit_records_change_and_namespace_without_values() {
     let desk = Desk::new().await;
     let secret = "correct-horse-battery";
     let change = desk.submitted("cid", vec![set("db/dsn", format!("postgres://shop:{secret}@db"))]).await;
@@ -469,12 +487,13 @@ async fn the_audit_names_change_and_namespace_and_shows_no_value() {
     let request = DraftRequest { title: "wrong".into(), edits: vec![set("db/user", secret), wrong] };
     let at = path("shop/prod");
     let refused =
-        problem(desk.as_("cid").write(routes::DRAFT, &[&org(), &at], desk.world.id(), &request).await);
+        problem(desk.as_("cid").write(routes::DRAFT, &[&org(), &at], desk.test_server.id(), &request).await);
     assert_eq!(refused.code, Code::InvalidValue, "{refused:?}");
     assert_eq!(problem(desk.publish("bob", change).await).code, Code::ApprovalsMissing);
     desk.approve("bob", change).await.expect("approved");
     desk.publish("bob", change).await.expect("published");
-    let page = desk.world.bare("GET", routes::AUDIT.path()).bearer_auth(crate::http_api::world::OWNER);
+    let page =
+        desk.test_server.bare("GET", routes::AUDIT.path()).bearer_auth(crate::http_api::test_server::OWNER);
     let text = page.send().await.expect("an answer").text().await.expect("text");
     assert!(!text.contains(secret), "{text}");
     let page: holdfast_api::AuditPage = serde_json::from_str(&text).expect("a page");
@@ -485,17 +504,17 @@ async fn the_audit_names_change_and_namespace_and_shows_no_value() {
     let acts: Vec<_> = acts.collect();
     assert_eq!(acts.len(), 6, "drafted, submitted, two refused, approved, published: {acts:#?}");
     for act in acts {
-        let told = format!("{} {}", act.reason, act.request.path.replace("%2F", "/"));
-        assert!(told.contains("shop/prod"), "{act:?}");
+        let summary = format!("{} {}", act.reason, act.request.path.replace("%2F", "/"));
+        assert!(summary.contains("shop/prod"), "{act:?}");
         assert!(
-            told.contains(&change.to_string()) || act.code.as_deref() == Some("invalid_value"),
+            summary.contains(&change.to_string()) || act.code.as_deref() == Some("invalid_value"),
             "{act:?}"
         );
     }
 }
 
 #[tokio::test]
-async fn events_tell_of_short_values_and_of_the_size_of_long_ones() {
+async fn events_include_short_values_and_size_of_long_ones() {
     let desk = Desk::new().await;
     let change = desk.submitted("cid", vec![set("long", "x".repeat(5000)), set("short", "y")]).await;
     let query = holdfast_api::EventsQuery { limit: Some(500), ..holdfast_api::EventsQuery::default() };

@@ -160,7 +160,7 @@ impl Reading<'_> {
     ) -> Result<(), Failure> {
         for name in names {
             self.count += 1;
-            if self.count > limits::CONFIG_KEYS {
+            if self.count > limits::CONFIG_LIFETIME_KEYS_MAX {
                 let what = format!("{} has more files than a namespace can have keys", self.dir.display());
                 return Err(Failure::usage(what, "name the directory that holds the values"));
             }
@@ -190,7 +190,7 @@ impl Reading<'_> {
                 text.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
             let annotations = key.as_ref().ok().and_then(|key| self.about.values.get(key));
             let bytes = file.and_then(|file| {
-                read_to_limit(file, limits::CONFIG_VALUE as u64).map_err(|error| error.to_string())
+                read_to_limit(file, limits::CONFIG_VALUE_BYTES as u64).map_err(|error| error.to_string())
             });
             match (bytes, annotations) {
                 (Ok(bytes), None) => self.source.add_untyped(&at, key, &bytes),
@@ -222,7 +222,7 @@ mod tests {
     use crate::commands::config::files::samples;
 
     #[test]
-    fn a_directory_is_read_back_as_it_was_and_replaced_without_a_trace() {
+    fn directory_round_trips_and_is_replaced_cleanly() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path().join("out");
         let mut values = samples::values();

@@ -3,7 +3,7 @@
 use super::{Source, Values, kind};
 use crate::commands::config::value;
 use holdfast_api::{ValueBody, display, exact_json};
-use holdfast_client::form::Keys;
+use holdfast_client::render::Keys;
 use holdfast_formats::{Annotated, Fault, Fields, Format, is_annotated};
 use holdfast_types::{ConfigKey, ValueKind};
 use serde_json::Value as Json;
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_taken_is_left_and_the_rest_is_read() {
+    fn skips_invalid_entries_and_reads_the_rest() {
         let text = r#"{"good": 1, "a b": 2, "n": {"kind": "number", "value": "x"}}"#;
         for (format, keys) in [
             (Format::Json, Keys::Whole),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back_as_it_was() {
+    fn document_round_trips() {
         for values in [samples::values(), Values::new()] {
             for format in [Format::Json, Format::Yaml, Format::Toml] {
                 let mut values = values.clone();
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_whole_number_is_refused_in_json_and_text_where_it_keeps_its_digits() {
+    fn big_integer_is_rejected_in_json_and_else_kept_as_text() {
         let number = "9".repeat(39);
         let text = format!("{{\"a\": 1, \"b\": [-{number}]}}");
         let fault = json(&text).expect_err("it would be rounded");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_levels_of_a_document_are_the_slashes_of_keys_where_that_is_asked_for() {
+    fn nesting_optionally_maps_to_key_slashes() {
         let yaml =
             "db:\n  pool: {size: 5}\n  password: {kind: secret, value: hunter2}\n  hosts: [a, b]\non: {}\n";
         let values = all(Format::Yaml, yaml, Keys::Levels).expect("values");
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_becomes_another_text_is_told() {
+    fn reports_normalized_numbers() {
         let respelled = |format, text| {
             let source = read(format, text, Keys::Whole).expect("a document");
             (source.notes, source.respelled.into_keys().map(|key| key.to_string()).collect::<Vec<_>>())
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_has_its_place() {
+    fn parse_error_includes_location() {
         let twice = json("{\n  \"a\": 1,\n  \"a\": 2\n}").expect_err("twice");
         assert_eq!((twice.place.map(|at| at.0), &*twice.what), (Some(3), "duplicate key a"));
         let key = json("{\n  \"a//b\": 1}").expect_err("no key");

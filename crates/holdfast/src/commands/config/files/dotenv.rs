@@ -61,7 +61,7 @@ mod tests {
     use super::{super::samples, *};
 
     #[test]
-    fn what_a_line_can_hold_is_read_back_and_the_rest_is_said() {
+    fn round_trips_supported_values_and_reports_the_rest() {
         let mut values = samples::values();
         let written = write(&values).expect("no two names are one");
         let text = String::from_utf8(written.bytes).expect("text");
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_in_quotes_is_text_whatever_it_looks_like() {
+    fn quoted_values_skip_type_detection() {
         let text =
             "PORT=8080\nNAME='8080'\nKEY='a\nb'\nPYTHON=3.10\nURL=http://${HOST}/\nRAW='${HOST}'\nA B=1\n";
         let source = read(text).expect("lines");

@@ -13,7 +13,7 @@ use super::{edits, value};
 use crate::failure::Failure;
 use clap::ValueEnum;
 use holdfast_api::{Code, Problem, ValueBody};
-use holdfast_client::form::Keys;
+use holdfast_client::render::Keys;
 use holdfast_formats::{Respelled, without_line_end};
 use holdfast_types::{ConfigKey, ValueKind, limits};
 use std::{
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_begins_with_a_byte_order_mark_is_read_as_any_other() {
+    fn ignores_byte_order_mark() {
         let dir = tempfile::tempdir().expect("a directory");
         for (name, text) in [("a.json", "{\"pool\": 8}"), ("a.yaml", "pool: 8\r\n"), ("a.env", "pool=8\r\n")]
         {
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_that_a_source_does_not_say_is_known_to_be_a_guess() {
+    fn undeclared_types_are_marked_as_guessed() {
         let dir = tempfile::tempdir().expect("a directory");
         let annotated = r#"{"a": "x\ty", "b": 1, "c": {"kind": "string", "value": ""}, "d": {"value": ""}}"#;
         let all = [
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_says_what_it_holds() {
+    fn detects_format_from_file_name() {
         for (name, format) in [
             ("a.json", Some(Format::Json)),
             ("b/a.YML", Some(Format::Yaml)),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::commands::config::import::map_variables;
 use holdfast_api::{ValueRow, display::Side};
-use holdfast_client::{Client, Platform, Settings, form};
+use holdfast_client::{Client, Platform, Settings, render};
 use holdfast_formats::{Annotated, without_line_end};
 use holdfast_types::EventId;
 use serde_json::Value as Json;
@@ -81,7 +81,7 @@ fn same(way: &str, found: &Meant, wanted: &Meant) {
 }
 
 #[test]
-fn a_value_means_the_same_in_whatever_way_it_goes_out_and_comes_in() {
+fn values_round_trip_through_every_format() {
     let (all, dir) = (values(), tempfile::tempdir().expect("a directory"));
     assert!(all.len() >= 100);
     for (name, format, written) in [
@@ -94,7 +94,7 @@ fn a_value_means_the_same_in_whatever_way_it_goes_out_and_comes_in() {
         let is_known = |value: &Json| toml::Value::try_from(value).is_ok();
         values.retain(|_, body| format != Format::Toml || is_known(&body.value));
         let exported = write(&values, format).expect("it holds them").bytes;
-        let rendered = form::write(&document(&values), written, Keys::Whole).expect("it holds them").text;
+        let rendered = render::write(&document(&values), written, Keys::Whole).expect("it holds them").text;
         for (out, text) in [("export", exported), ("render", rendered.into_bytes())] {
             let path = dir.path().join(name);
             std::fs::write(&path, text).expect("written");
@@ -123,16 +123,16 @@ fn a_value_means_the_same_in_whatever_way_it_goes_out_and_comes_in() {
 }
 
 #[test]
-fn a_variable_is_the_value_that_it_came_from() {
+fn exported_variables_map_back_to_original_values() {
     let (mut all, dir) = (values(), tempfile::tempdir().expect("a directory"));
     let exported = write(&all, Format::Dotenv).expect("it holds them").bytes;
     let rendered =
-        form::write(&document(&all), holdfast_formats::Format::Env, Keys::Whole).expect("it holds them");
+        render::write(&document(&all), holdfast_formats::Format::Env, Keys::Whole).expect("it holds them");
     assert_eq!(exported, rendered.text.as_bytes());
     let path = dir.path().join("a.env");
     std::fs::write(&path, exported).expect("written");
     let source = map_variables(read(&path, None, Keys::Whole).expect("lines"), &rows(&all));
-    let variables = form::variables(&document(&all)).expect("variables");
+    let variables = render::variables(&document(&all)).expect("variables");
     for (key, body) in &all {
         let given = variables[&holdfast_api::shell::variable(key.as_str())].as_bytes();
         assert_eq!(given, &*Side::from(body).bytes(), "exec: {key}");

@@ -133,7 +133,7 @@ impl Etcd {
     async fn new(url: &str) -> Result<Self, Failure> {
         let builder = reqwest::Client::builder()
             .connect_timeout(limits::CLIENT_CONNECT.into())
-            .timeout(limits::CLIENT_ANSWER.into())
+            .timeout(limits::CLIENT_RESPONSE_TIMEOUT.into())
             .no_proxy();
         let builder = if url.starts_with("http://") {
             // A machine without certificate roots can still speak plain HTTP.
@@ -161,7 +161,7 @@ impl Etcd {
         let (status, mut pieces, mut body) = (response.status(), response.bytes_stream(), Vec::new());
         while let Some(piece) = pieces.next().await {
             body.extend_from_slice(&piece.map_err(words)?);
-            if body.len() > limits::CLIENT_BODY {
+            if body.len() > limits::CLIENT_RESPONSE_BYTES {
                 return Err(Refused::TooLarge);
             }
         }
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_where_the_next_one_begins() {
+    fn computes_prefix_range_end() {
         assert_eq!(after(b"/shop/"), b"/shop0");
         assert_eq!(after(&[1, 255]), [2]);
         assert_eq!(after(&[255]), [0]);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_etcd_is_one_of_ours_or_says_why_not() {
+    fn converts_etcd_key_or_reports_reason() {
         let mapped = |key: &[u8], prefix: &str| strip_prefix(key, prefix).map(|key| key.to_string());
         assert_eq!(mapped(b"/shop/db/pool", "/shop/"), Ok("db/pool".into()));
         assert_eq!(mapped(b"/shop/db", "/shop"), Ok("db".into()));

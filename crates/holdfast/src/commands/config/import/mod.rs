@@ -25,7 +25,7 @@ use holdfast_api::{
     operation::PathParams,
     routes,
 };
-use holdfast_client::form::Keys;
+use holdfast_client::render::Keys;
 use holdfast_types::{ChangeId, ConfigKey, NamespacePath, PersonId, ValueKind};
 use serde::{Serialize, Serializer};
 use std::{collections::BTreeMap, path::PathBuf};

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_schema_forbids_is_taken_out_with_its_reason() {
+    fn drops_schema_violations_with_reason() {
         let schema = serde_json::json!({ "properties": { "pool": { "type": "number", "maximum": 10 } } });
         let answer = SchemaAnswer { of: Some("shop".parse().expect("a path")), schema };
         let mut steps = vec![set("pool", "20"), set("host", "h"), step("pool", PutBody::Inherit)];
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn each_step_has_to_fit_and_not_only_all_of_them() {
+    fn checks_limits_at_each_step() {
         let namespace: NamespacePath = "shop".parse().expect("a path");
         let own = [("a", 1), ("b", 1)].map(|(key, size)| (key.parse().expect("a key"), size));
         let (first, second) = ([set("a", "22"), set("c", "3")], [step("b", PutBody::Inherit)]);

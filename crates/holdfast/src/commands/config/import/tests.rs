@@ -25,7 +25,7 @@ fn row(key: &str, text: &str, from: &str) -> ValueRow {
 }
 
 #[test]
-fn only_what_is_different_is_written_and_only_own_values_are_taken_away() {
+fn writes_only_changes_and_prunes_only_own_values() {
     let namespace: NamespacePath = "shop/prod".parse().expect("a namespace");
     let mut source = Source::default();
     for (key, text) in [("same", "1"), ("other", "2"), ("new", "3"), ("inherited", "4"), ("shared", "5")] {
@@ -47,7 +47,7 @@ fn only_what_is_different_is_written_and_only_own_values_are_taken_away() {
 }
 
 #[test]
-fn a_kind_is_told_only_where_it_is_no_guess() {
+fn sends_type_only_when_not_guessed() {
     let mut source = Source::default();
     let key = |text: &str| text.parse().map_err(|_| text.to_owned());
     source.add("typed", key("typed"), Ok(body("x")));
@@ -70,7 +70,7 @@ fn a_kind_is_told_only_where_it_is_no_guess() {
 }
 
 #[test]
-fn a_name_of_a_variable_stands_for_the_key_whose_variable_it_is_if_that_can_be_told() {
+fn maps_variable_name_to_key_when_unambiguous() {
     let rows = [
         row("db/pool", "8", "shop"),
         row("db/hosts", "[1]", "shop"),
@@ -108,7 +108,7 @@ fn a_name_of_a_variable_stands_for_the_key_whose_variable_it_is_if_that_can_be_t
 }
 
 #[test]
-fn what_is_a_number_or_a_boolean_here_stays_one_in_each_spelling() {
+fn existing_numbers_and_booleans_keep_type_in_any_spelling() {
     let (dir, mut yaml, mut rows) = (tempfile::tempdir().expect("a directory"), String::new(), Vec::new());
     let given = [
         (".5", "0.5", "0.5"),
@@ -141,7 +141,7 @@ fn what_is_a_number_or_a_boolean_here_stays_one_in_each_spelling() {
 }
 
 #[test]
-fn what_is_a_secret_here_is_not_made_readable_by_a_source_that_cannot_say_so() {
+fn untyped_source_does_not_expose_existing_secret() {
     let mut source = Source::default();
     let bytes = value::body(ValueKind::Binary, &[0, 255]).expect("bytes");
     let null = value::body(ValueKind::Json, b"null").expect("JSON");
@@ -167,7 +167,7 @@ fn what_is_a_secret_here_is_not_made_readable_by_a_source_that_cannot_say_so() {
 }
 
 #[test]
-fn a_step_has_as_much_as_one_write_may_have() {
+fn batches_steps_up_to_write_limit() {
     let step = |nth: usize, text: String| {
         let given = ValueBody { description: Some(String::new()), tags: Some(Vec::new()), ..body("x") };
         let value = serde_json::Value::String(text);
@@ -187,12 +187,12 @@ fn a_step_has_as_much_as_one_write_may_have() {
     };
     let many: Vec<Step> = (0..600).map(|nth| step(nth, "x".into())).collect();
     assert_eq!(cut(&many), [256, 256, 88]);
-    let large: Vec<Step> = (0..3).map(|nth| step(nth, "x".repeat(limits::CONFIG_VALUE))).collect();
+    let large: Vec<Step> = (0..3).map(|nth| step(nth, "x".repeat(limits::CONFIG_VALUE_BYTES))).collect();
     assert_eq!(cut(&large), [1, 1, 1], "two of them have no room for anything else");
     // Each of these letters is two as it is sent.
     let lines: Vec<Step> = (0..5).map(|nth| step(nth, "\n".repeat(500_000))).collect();
     assert_eq!(cut(&lines), [2, 2, 1]);
-    let mut longest = vec![step(0, "x".into()), step(1, "\n".repeat(limits::CONFIG_VALUE))];
+    let mut longest = vec![step(0, "x".into()), step(1, "\n".repeat(limits::CONFIG_VALUE_BYTES))];
     let left = preflight::remove_oversized(&mut longest, max_edit_bytes(&note));
     assert_eq!((longest.len(), left.len(), left[0].at.as_str()), (1, 1, "k1"));
 }

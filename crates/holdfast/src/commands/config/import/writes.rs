@@ -32,7 +32,7 @@ pub fn batches(steps: &[Step], most: usize) -> Vec<&[Step]> {
     let (mut batches, mut from, mut bytes) = (Vec::new(), 0, 0);
     for (nth, step) in steps.iter().enumerate() {
         let size = size(&step.edit).max(step.sent_bytes());
-        if nth - from == limits::CONFIG_EDITS || nth > from && bytes + size > most {
+        if nth - from == limits::CONFIG_KEYS_PER_WRITE_MAX || nth > from && bytes + size > most {
             batches.push(&steps[from..nth]);
             (from, bytes) = (nth, 0);
         }

@@ -1,6 +1,6 @@
 //! One OpenID provider: its metadata (OpenID Connect Discovery 1.0) and its token endpoint.
 
-use super::{PROVIDER_ASKED, PROVIDER_KEPT, PROVIDER_WAIT};
+use super::{PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX, PROVIDER_WAIT};
 use super::{
     fetch::{Fetch, Response},
     id_token::{Expected, InvalidToken, Keys},
@@ -66,7 +66,7 @@ impl Client {
     /// A provider of validated settings. It is contacted at the first login.
     pub(crate) fn new(settings: &Provider, callback: String, policy: &Policy) -> Self {
         let fetch = Fetch::new(&settings.issuer.parse().expect("the settings were checked"), policy);
-        let slots = Semaphore::new(PROVIDER_ASKED);
+        let slots = Semaphore::new(PROVIDER_PENDING_LOGINS_MAX);
         Self { settings: settings.clone(), callback, fetch, metadata: Mutex::default(), slots }
     }
 
@@ -91,14 +91,16 @@ impl Client {
                 .ok()
                 .map(|slot| slot.expect("the semaphore is never closed")),
         };
-        let full = || self.unavailable(format_args!("{} other logins are waiting for it", PROVIDER_ASKED));
+        let full = || {
+            self.unavailable(format_args!("{} other logins are waiting for it", PROVIDER_PENDING_LOGINS_MAX))
+        };
         slot.ok_or_else(full)
     }
 
     /// The cached metadata unless it is too old. Times are monotonic.
     pub(crate) fn cached_metadata(&self, now: Timestamp) -> Option<Arc<Metadata>> {
         let metadata = self.metadata.lock().clone();
-        metadata.filter(|(_, at)| now.since(*at) < PROVIDER_KEPT).map(|(metadata, _)| metadata)
+        metadata.filter(|(_, at)| now.since(*at) < PROVIDER_CACHE_TTL).map(|(metadata, _)| metadata)
     }
 
     /// The metadata, requested again if it is too old.
@@ -115,9 +117,9 @@ impl Client {
         let document: Document = serde_json::from_slice(&self.read(&document).await?)
             .map_err(|error| self.unavailable(format_args!("its metadata is invalid: {error}")))?;
         if document.issuer != *issuer {
-            let says =
+            let message =
                 format_args!("its metadata names the issuer {}, and the settings {issuer}", document.issuer);
-            return Err(self.unavailable(says));
+            return Err(self.unavailable(message));
         }
         let keys = self.read(&document.jwks_uri).await?;
         let keys = Keys::read(&keys)

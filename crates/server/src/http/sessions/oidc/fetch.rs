@@ -12,7 +12,7 @@ use reqwest::{
 };
 
 /// The largest answer that is taken from a provider.
-const PROVIDER_ANSWER: usize = 256 << 10;
+const PROVIDER_RESPONSE_BYTES: usize = 256 << 10;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -103,8 +103,8 @@ impl Fetch {
         let mut answer = request.header(ACCEPT, "application/json").send().await.map_err(failed)?;
         let mut response = Response { status: answer.status(), body: Vec::new() };
         while let Some(piece) = answer.chunk().await.map_err(failed)? {
-            if response.body.len() + piece.len() > PROVIDER_ANSWER {
-                let most = PROVIDER_ANSWER;
+            if response.body.len() + piece.len() > PROVIDER_RESPONSE_BYTES {
+                let most = PROVIDER_RESPONSE_BYTES;
                 return Err(FetchError(format!("{url} answers with more than {most} bytes")));
             }
             response.body.extend_from_slice(&piece);
@@ -130,14 +130,14 @@ mod tests {
         text.parse().expect("a URL")
     }
 
-    async fn allowed(fetch: &Fetch, asked: &str) -> bool {
-        fetch.request(Method::GET, &url(asked)).await.is_ok()
+    async fn allowed(fetch: &Fetch, target: &str) -> bool {
+        fetch.request(Method::GET, &url(target)).await.is_ok()
     }
 
     #[tokio::test]
-    async fn a_provider_sends_this_server_to_itself_and_to_the_internet_only() {
+    async fn provider_urls_must_be_own_host_or_public() {
         let corp = Fetch::new(&url("https://10.1.2.3/realm"), &Policy::default());
-        for (asked, fits) in [
+        for (target, fits) in [
             ("https://10.1.2.3/token", true),
             ("https://192.0.2.1/token", true),
             ("https://keys.example/jwks", true),
@@ -152,7 +152,7 @@ mod tests {
             ("https://[fd00::1]/", false),
             ("file:///etc/passwd", false),
         ] {
-            assert_eq!(allowed(&corp, asked).await, fits, "{asked}");
+            assert_eq!(allowed(&corp, target).await, fits, "{target}");
         }
         let policy = Policy::new(vec!["10.1.0.0/16".parse().expect("a network")]);
         let corp = Fetch::new(&url("https://login.example"), &policy);
@@ -160,15 +160,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_provider_on_this_machine_stays_on_it() {
+    async fn loopback_provider_urls_must_stay_on_loopback() {
         let here = Fetch::new(&url("http://localhost:9000"), &Policy::default());
-        for (asked, fits) in [
+        for (target, fits) in [
             ("http://127.0.0.1:9000/token", true),
             ("http://localhost:9001/token", true),
             ("http://login.example/", false),
             ("https://192.0.2.1/", false),
         ] {
-            assert_eq!(allowed(&here, asked).await, fits, "{asked}");
+            assert_eq!(allowed(&here, target).await, fits, "{target}");
         }
     }
 }

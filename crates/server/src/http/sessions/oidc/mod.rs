@@ -33,13 +33,13 @@ use pending::{Pending, PendingLogin};
 use std::net::IpAddr;
 
 /// How long a login may take at its provider.
-pub const LOGIN_PENDING: DurationMs = DurationMs::from_secs(600);
+pub const OIDC_LOGIN_TIMEOUT: DurationMs = DurationMs::from_secs(600);
 /// How long one answer of a provider may take, to its last byte.
 pub const PROVIDER_WAIT: DurationMs = DurationMs::from_secs(5);
 /// Concurrent logins that wait for one provider; further ones are rejected.
-pub const PROVIDER_ASKED: usize = 8;
+pub const PROVIDER_PENDING_LOGINS_MAX: usize = 8;
 /// How long a provider's metadata and keys are cached.
-pub const PROVIDER_KEPT: DurationMs = DurationMs::from_secs(3600);
+pub const PROVIDER_CACHE_TTL: DurationMs = DurationMs::from_secs(3600);
 /// Binds a login to its browser. `Lax`: the provider redirects the browser back to this site.
 const COOKIE: CookieName = CookieName { name: cookie::LOGIN, same_site: "Lax" };
 /// Maximum characters of a provider's text in a message.
@@ -72,7 +72,7 @@ impl Providers {
 
     /// The `Set-Cookie` header that stores a login in the browser, or deletes it.
     fn cookie(&self, login: &str) -> HeaderValue {
-        let life = if login.is_empty() { DurationMs::from_ms(0) } else { LOGIN_PENDING };
+        let life = if login.is_empty() { DurationMs::from_ms(0) } else { OIDC_LOGIN_TIMEOUT };
         COOKIE.set(login, life, self.secure)
     }
 }
@@ -189,7 +189,7 @@ impl ProviderLogin<'_> {
         else {
             let detail = format!(
                 "it took longer than {}, was finished before, or began in another browser or window",
-                LOGIN_PENDING
+                OIDC_LOGIN_TIMEOUT
             );
             return Err(Problem::new(Code::LoginExpired, detail).with_hint("begin again").into());
         };
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_say_is_cut_and_quoted() {
+    fn untrusted_text_is_truncated_and_quoted() {
         assert_eq!(shown("a\nb\u{1b}[31m"), "ab[31m");
         assert_eq!(shown(&"x".repeat(1000)).len(), SHOWN);
         assert_eq!(quoted("https://login.example/a"), "https://login.example/a");

@@ -3,7 +3,7 @@
 //! Each can be finished once, in time, in the browser that started it and by the right provider. Its data is
 //! encrypted in a cookie, so that many open logins use no memory here.
 
-use super::LOGIN_PENDING;
+use super::OIDC_LOGIN_TIMEOUT;
 use crate::{
     encryption::{AssociatedData, DataKey},
     http::sessions::{self, devices::Device},
@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, sync::OnceLock};
 
 /// Completed provider logins remembered to prevent replay. Beyond that the oldest is forgotten; the provider still
 /// accepts each code only once.
-const LOGINS_BACK: usize = 1024;
+const OIDC_REPLAY_CACHE_MAX: usize = 1024;
 
 /// A login in progress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ impl Pending {
     fn use_once(&self, state: &str, started: Timestamp, now: Timestamp) -> bool {
         let mut back = self.used.lock();
         back.retain(|_, started| is_in_time(*started, now));
-        if back.len() >= LOGINS_BACK {
+        if back.len() >= OIDC_REPLAY_CACHE_MAX {
             let oldest = back.iter().min_by_key(|(_, started)| **started).map(|(state, _)| *state);
             oldest.map(|oldest| back.remove(&oldest));
         }
@@ -82,7 +82,7 @@ impl Pending {
 }
 
 fn is_in_time(begun: Timestamp, now: Timestamp) -> bool {
-    now.since(begun) < LOGIN_PENDING
+    now.since(begun) < OIDC_LOGIN_TIMEOUT
 }
 
 #[cfg(test)]
@@ -105,10 +105,10 @@ mod tests {
     }
 
     #[test]
-    fn a_login_comes_back_once_in_time_from_where_it_was_sent_to_the_browser_that_began_it() {
+    fn callback_is_single_use_and_bound_to_provider_and_browser() {
         let pending = Pending::default();
         let (kept, other) = (begin(&pending, "s"), begin(&pending, "other"));
-        let late = NOW.plus(LOGIN_PENDING);
+        let late = NOW.plus(OIDC_LOGIN_TIMEOUT);
         let elsewhere = begin(&Pending::default(), "s");
         for (state, provider, kept, now) in [
             ("other", "corp", &kept, NOW),
@@ -126,14 +126,14 @@ mod tests {
     }
 
     #[test]
-    fn however_many_are_begun_and_come_back_none_keeps_another_from_it() {
+    fn login_flood_does_not_block_other_logins() {
         let pending = Pending::default();
         let first = begin(&pending, "first");
-        for nth in 0..LOGINS_BACK + 5 {
+        for nth in 0..OIDC_REPLAY_CACHE_MAX + 5 {
             let state = nth.to_string();
             assert!(pending.take(&state, "corp", &begin(&pending, &state), NOW).is_some());
         }
-        assert_eq!(pending.used.lock().len(), LOGINS_BACK);
+        assert_eq!(pending.used.lock().len(), OIDC_REPLAY_CACHE_MAX);
         assert!(pending.take("first", "corp", &first, NOW).is_some());
     }
 }

@@ -10,7 +10,7 @@ use crate::{
         guarded_action::{self, already_done},
         proof, refused, write,
     },
-    resources::ADOPT_NAMED,
+    resources::ADOPT_LISTED_NAMES_MAX,
     resources::nodes::foreign_nodes::{self, Apart},
 };
 use axum::{extract::State, response::Response};
@@ -30,7 +30,7 @@ mod tests;
 /// Nodes that the facts of an adoption, and the status of the cluster, have a row for.
 pub(crate) const ADOPT_NODES: usize = 256;
 /// How long agents keep instances that an adoption stops, while edges still route to them.
-pub(crate) const ADOPT_EDGES: DurationMs = DurationMs::from_secs(10);
+pub(crate) const ADOPT_DRAIN_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 
 pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: RawRequest) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
@@ -112,7 +112,7 @@ impl Plan {
 
     fn shown(&self, state: &Decided) -> Shown {
         let Self { identity, taken, apart, .. } = self;
-        let first = apart.rows.iter().take(ADOPT_NAMED);
+        let first = apart.rows.iter().take(ADOPT_LISTED_NAMES_MAX);
         let held: BTreeMap<String, String> = first.map(|row| (place(row), row.holds.to_string())).collect();
         Shown {
             will: self.will(state),
@@ -191,7 +191,7 @@ impl Plan {
         will.extend(apart.unknown_volumes.iter().cloned());
         let edges = apart.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name);
         if edges.clone().next().is_some() {
-            will.push(format!("{}: routes the {} routes of this log, and nothing else any more; agents stop nothing before edges have let go of it, for {} at most",named(edges),state.routes.len(),ADOPT_EDGES,));
+            will.push(format!("{}: routes the {} routes of this log, and nothing else any more; agents stop nothing before edges have let go of it, for {} at most",named(edges),state.routes.len(),ADOPT_DRAIN_TIMEOUT,));
         }
         if !apart.unheard.is_empty() {
             will.push(format!("not heard yet: {}; what they hold of these logs, up to the same plans, is taken over when they come",named(&apart.unheard)));
@@ -207,7 +207,7 @@ impl Plan {
         };
         let agents = || self.apart.rows.iter().filter(|row| row.role == NodeRole::Agent);
         let is_silent = |row: &ApartRow| self.apart.silent.contains(&row.node);
-        for row in agents().take(ADOPT_NAMED) {
+        for row in agents().take(ADOPT_LISTED_NAMES_MAX) {
             let mut line = |what: &str, ids: &[InstanceId]| {
                 if !ids.is_empty() {
                     let (count, ids) = (ids.len(), named(ids.iter().map(label)));
@@ -224,7 +224,7 @@ impl Plan {
                 ));
             }
         }
-        let more = || agents().skip(ADOPT_NAMED);
+        let more = || agents().skip(ADOPT_LISTED_NAMES_MAX);
         if more().next().is_some() {
             let (stops, starts, keeps) = totals(more());
             let silent = more().filter(|row| is_silent(row)).count();
@@ -267,7 +267,7 @@ fn place(row: &ApartRow) -> String {
 /// The first few, and the number of the others.
 fn named<T: std::fmt::Display>(all: impl IntoIterator<Item = T>) -> String {
     let all: Vec<String> = all.into_iter().map(|each| each.to_string()).collect();
-    let more = all.len().saturating_sub(ADOPT_NAMED);
+    let more = all.len().saturating_sub(ADOPT_LISTED_NAMES_MAX);
     let first = all[..all.len() - more].join(", ");
     if more == 0 { first } else { format!("{first} and {more} more") }
 }

@@ -1,14 +1,14 @@
 //! What an adoption of many nodes is shown and confirmed by.
 
 use super::*;
-use crate::{core::Core, heartbeats::LogRef, http::confirmation, resources::ADOPT_NAMED};
+use crate::{core::Core, heartbeats::LogRef, http::confirmation, resources::ADOPT_LISTED_NAMES_MAX};
 use holdfast_domain::{Actor, Envelope, Event, codec};
 use holdfast_log::{Batch, Log, MemoryLog};
 use holdfast_rt::{OsRandom, SimClock};
 use holdfast_types::{
     ByteSize, Epoch, EventId, MilliCpu, NodeId, OrgId, Timestamp, TokenId, VolumeId,
-    history::Held,
     plan::{Capacity, Lease},
+    plan_lineage::Held,
     volume::{NodeVolumes, Usage},
 };
 use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
@@ -40,7 +40,12 @@ fn node(nth: u64) -> NodeId {
 
 fn lease(nth: u64, role: NodeRole, running: u128) -> Lease {
     let (generation, epoch) = (Generation::new(5_000 + nth), Epoch::new(7));
-    let held = Held { cluster: "o".repeat(limits::IDENTITY_BYTES), epoch, event: EventId::ZERO, generation };
+    let held = Held {
+        cluster: "o".repeat(holdfast_types::limits::IDENTITY_BYTES),
+        epoch,
+        event: EventId::ZERO,
+        generation,
+    };
     let running = (0..running).map(|each| InstanceId::from_u128(u128::from(nth) << 32 | each)).collect();
     Lease {
         role,
@@ -91,7 +96,7 @@ fn bound(core: &Core, state: &Decided) -> Value {
 }
 
 #[tokio::test]
-async fn a_large_fleet_is_adopted_whole_and_shown_in_bounds() {
+async fn large_fleet_is_fully_adopted_with_bounded_output() {
     let core = fleet().await;
     let plan = plan(&core);
     assert_eq!(plan.apart.rows.len() as u64, 2 * NODES);
@@ -117,7 +122,7 @@ async fn a_large_fleet_is_adopted_whole_and_shown_in_bounds() {
 }
 
 #[tokio::test]
-async fn volumes_that_this_log_does_not_know_are_named_in_bounds() {
+async fn unknown_volumes_are_listed_with_bounded_output() {
     let core = fleet().await;
     let usage = (1..=100).map(|nth| (VolumeId::from_u128(nth), Usage::default())).collect();
     let volumes = Some(NodeVolumes { usage, ..NodeVolumes::default() });
@@ -125,11 +130,11 @@ async fn volumes_that_this_log_does_not_know_are_named_in_bounds() {
         renew(&core, &Lease { volumes: volumes.clone(), ..lease(nth, NodeRole::Agent, 20) }, nth);
     }
     let will = bound(&core, &core.state())["what it will do"].to_string();
-    assert_eq!(will.matches(&VolumeId::from_u128(1).to_string()).count(), ADOPT_NAMED, "{will}");
+    assert_eq!(will.matches(&VolumeId::from_u128(1).to_string()).count(), ADOPT_LISTED_NAMES_MAX, "{will}");
 }
 
 #[tokio::test]
-async fn an_event_that_changes_nothing_of_it_leaves_an_adoption_confirmed() {
+async fn unrelated_event_keeps_adoption_confirmation_valid() {
     let core = fleet().await;
     let state = core.state();
     let before = bound(&core, &state);

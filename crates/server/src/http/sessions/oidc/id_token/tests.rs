@@ -38,9 +38,9 @@ impl Signer {
     }
 
     fn signs(&self, head: &Value, claims: &str) -> String {
-        let said = format!("{}.{}", encoded(head.to_string()), encoded(claims));
-        let signature = encoded(self.0.sign(said.as_bytes()));
-        format!("{said}.{signature}")
+        let signing_input = format!("{}.{}", encoded(head.to_string()), encoded(claims));
+        let signature = encoded(self.0.sign(signing_input.as_bytes()));
+        format!("{signing_input}.{signature}")
     }
 }
 
@@ -54,7 +54,7 @@ fn claims() -> Value {
 }
 
 #[test]
-fn every_algorithm_is_checked_as_openssl_signs_it() {
+fn verifies_openssl_signatures_for_every_algorithm() {
     let vectors = vectors();
     let all = keys(&vectors["keys"]);
     let tokens = vectors["tokens"].as_object().expect("tokens");
@@ -62,19 +62,19 @@ fn every_algorithm_is_checked_as_openssl_signs_it() {
     for (name, token) in tokens {
         let token = token.as_str().expect("text");
         assert_eq!(wanted(NOW).subject(token, &all).as_deref(), Ok("248289761001"), "{name}");
-        let (said, signature) = token.rsplit_once('.').expect("three parts");
+        let (signing_input, signature) = token.rsplit_once('.').expect("three parts");
         let mut bent = decoded(signature).expect("base64");
         for at in [0, bent.len() / 2, bent.len() - 1] {
             bent[at] ^= 1;
-            let bent_token = format!("{said}.{}", encoded(&bent));
+            let bent_token = format!("{signing_input}.{}", encoded(&bent));
             assert_eq!(wanted(NOW).subject(&bent_token, &all), Err(InvalidToken::Key), "{name} {at}");
             bent[at] ^= 1;
         }
-        let (head, _) = said.split_once('.').expect("three parts");
+        let (head, _) = signing_input.split_once('.').expect("three parts");
         let other = encoded(claims().to_string().replace("248289761001", "248289761002"));
         let other = format!("{head}.{other}.{signature}");
         assert_eq!(wanted(NOW).subject(&other, &all), Err(InvalidToken::Key), "{name}");
-        let cut = format!("{said}.{}", encoded(&bent[1..]));
+        let cut = format!("{signing_input}.{}", encoded(&bent[1..]));
         assert_eq!(wanted(NOW).subject(&cut, &all), Err(InvalidToken::Key), "{name}");
     }
     let weak = vectors["weak"].as_str().expect("text");
@@ -82,7 +82,7 @@ fn every_algorithm_is_checked_as_openssl_signs_it() {
 }
 
 #[test]
-fn zeros_in_front_of_a_modulus_do_no_harm() {
+fn accepts_modulus_with_leading_zeros() {
     let mut vectors = vectors();
     let n = decoded(vectors["keys"][0]["n"].as_str().expect("text")).expect("base64");
     vectors["keys"][0]["n"] = json!(encoded([&[0], n.as_slice()].concat()));
@@ -91,7 +91,7 @@ fn zeros_in_front_of_a_modulus_do_no_harm() {
 }
 
 #[test]
-fn a_token_says_for_itself_neither_that_it_needs_no_key_nor_which() {
+fn token_cannot_choose_alg_none_or_its_own_key() {
     let (signer, vectors) = (Signer::new(), vectors());
     let own = keys(&json!([signer.key()]));
     let says = |head: Value| wanted(NOW).subject(&signer.signs(&head, &claims().to_string()), &own);
@@ -118,15 +118,15 @@ fn a_token_says_for_itself_neither_that_it_needs_no_key_nor_which() {
         "a key of its own"
     );
     // An HMAC with the public key as its secret, which any attacker can compute.
-    let said =
+    let signing_input =
         format!("{}.{}", encoded(json!({ "alg": "HS256" }).to_string()), encoded(claims().to_string()));
     let secret = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.0.public_key().as_ref());
-    let token = format!("{said}.{}", encoded(ring::hmac::sign(&secret, said.as_bytes())));
+    let token = format!("{signing_input}.{}", encoded(ring::hmac::sign(&secret, signing_input.as_bytes())));
     assert_eq!(wanted(NOW).subject(&token, &own), Err(InvalidToken::Algorithm("HS256".into())));
 }
 
 #[test]
-fn keys_are_used_for_what_they_are_published_for() {
+fn keys_are_restricted_to_their_published_use() {
     let signer = Signer::new();
     let token = signer.signs(&head(), &claims().to_string());
     let with = |change: &Value| {
@@ -153,7 +153,7 @@ fn keys_are_used_for_what_they_are_published_for() {
 }
 
 #[test]
-fn what_it_says_is_for_this_login_of_this_client_now() {
+fn claims_must_match_login_client_and_time() {
     let signer = Signer::new();
     let own = keys(&json!([signer.key()]));
     let said = |text: &str| wanted(NOW).subject(&signer.signs(&head(), text), &own);

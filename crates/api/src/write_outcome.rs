@@ -1,0 +1,158 @@
+//! Sends a write once, and finds out its outcome if the answer is lost.
+//!
+//! ```text
+//!   sent once ─▶ answered ─────────────────────────────▶ what it says
+//!        │ no connection ──────────────────────────────▶ not executed
+//!        └ no whole answer ─▶ every server is asked ─┬─▶ final: what the log says
+//!                             for the request, bounded└─▶ unknown, and what resolves it
+//! ```
+//! Invariants:
+//! - a write is sent at most once, to one server. Repeating or voiding it is the operator's decision.
+//! - only a final state ends the search: a server that has not seen a request proves nothing, because it may still
+//!   arrive.
+
+use crate::{Client, ClientError, Code, Outcome, Problem, RequestState, RequestVerdict, routes};
+use futures_util::future::select_all;
+use holdfast_types::{RequestId, limits};
+use std::{net::SocketAddr, time::Duration};
+
+/// A write, and the servers that may know its outcome.
+#[derive(Clone, Copy, Debug)]
+pub struct Sending<'a> {
+    /// Its request id.
+    pub id: RequestId,
+    /// The server that it is sent to.
+    pub to: &'a Client,
+    /// Other servers of the same log. They are only asked for the outcome.
+    pub others: &'a [Client],
+    /// How long they are asked.
+    pub lookup_timeout: Duration,
+    /// The hint if the outcome stays unknown.
+    pub next: &'a str,
+}
+
+/// A write that was executed.
+#[derive(Clone, Debug)]
+pub enum WriteResult<T> {
+    /// The server answered.
+    Answered(T),
+    /// The answer was lost, and the log has the outcome.
+    Found {
+        /// The state of the request in the log.
+        state: Box<RequestState>,
+        /// The server that reported it.
+        by: Client,
+    },
+}
+
+impl Sending<'_> {
+    /// Sends the write and finds out its outcome. Calls `doubt` if the answer was lost, before other servers are
+    /// asked.
+    ///
+    /// # Errors
+    /// It was not executed, or the outcome is unknown: see the problem's outcome and exit code.
+    pub async fn once<T>(
+        &self,
+        call: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
+        doubt: impl FnOnce(&ClientError),
+    ) -> Result<WriteResult<T>, Box<Problem>> {
+        let error = match call(self.to).await {
+            Ok(answer) => return Ok(WriteResult::Answered(answer)),
+            Err(error) => error,
+        };
+        if let Some(problem) = surely_not(&error) {
+            return Err(Box::new(Problem { request_id: problem.request_id.or(Some(self.id)), ..problem }));
+        }
+        doubt(&error);
+        match tokio::time::timeout(self.lookup_timeout, self.ask()).await {
+            Ok((state, by)) => {
+                executed(state).map(|state| WriteResult::Found { state: Box::new(state), by: by.clone() })
+            }
+            Err(_) => Err(Box::new(unknown(self.id, &error, self.next))),
+        }
+    }
+
+    /// Polls all servers until one has a final state.
+    async fn ask(&self) -> (RequestState, &Client) {
+        let servers = std::iter::once(self.to).chain(self.others);
+        let asking = servers.map(|server| {
+            Box::pin(async move {
+                let client = server.clone().with_timeout(self.lookup_timeout);
+                loop {
+                    if let Ok(state) = client.read(routes::REQUEST, &[&self.id]).await
+                        && state.is_final
+                    {
+                        return (state, server);
+                    }
+                    tokio::time::sleep(limits::WAIT_POLL.into()).await;
+                }
+            })
+        });
+        select_all(asking).await.0
+    }
+}
+
+impl ClientError {
+    /// The hint for a server that could not be reached.
+    pub fn starts_server(&self) -> String {
+        let Self::NotSent { server, why } = self else { return "the same command".to_owned() };
+        if self.is_of_clocks() {
+            return "timedatectl (here and there: it tells which clock is not synchronized)".to_owned();
+        }
+        let address = server.strip_prefix("http://").and_then(|address| address.parse::<SocketAddr>().ok());
+        match address.filter(|address| address.ip().is_loopback()) {
+            // The port belongs to another program, or to a server of another machine.
+            Some(address) if why.contains("does not prove") => format!(
+                "the same command with --server https://{address}#sha256=… (a server shows its fingerprint at its start)"
+            ),
+            Some(address) => {
+                format!("holdfast up --listen {address} (or name a server that runs: --server URL)")
+            }
+            None => "when that server runs, the same command (or name another one: --server URL)".to_owned(),
+        }
+    }
+}
+
+/// The problem of a write that was not executed.
+fn surely_not(error: &ClientError) -> Option<Problem> {
+    match error {
+        ClientError::NotSent { .. } => {
+            let problem = Problem::new(Code::Unavailable, format!("{error}; nothing was sent"));
+            Some(problem.with_hint(error.starts_server()))
+        }
+        ClientError::Problem(problem) if problem.outcome == Outcome::NotExecuted => Some((**problem).clone()),
+        // The server cannot know whether there was an earlier copy.
+        ClientError::Problem(problem) if problem.code == Code::RequestExpired => {
+            Some((**problem).clone().with_outcome(Outcome::NotExecuted))
+        }
+        ClientError::Problem(_) | ClientError::Unknown { .. } | ClientError::BadAnswer { .. } => None,
+    }
+}
+
+/// The problem of a write with an unknown outcome.
+fn unknown(id: RequestId, error: &ClientError, next: &str) -> Problem {
+    let what = format!("{error}; whether request {id} was executed is not known, and it was not sent again");
+    Problem::new(Code::UnknownOutcome, what).with_request(id).with_hint(next)
+}
+
+/// The result according to the log.
+fn executed(state: RequestState) -> Result<RequestState, Box<Problem>> {
+    let id = state.request_id;
+    let reason = state.reason.as_deref().unwrap_or("no reason is recorded");
+    let refused = |code: Code, what: String| {
+        Err(Box::new(Problem::new(code, what).with_request(id).with_outcome(Outcome::NotExecuted)))
+    };
+    match state.state {
+        RequestVerdict::Executed => Ok(state),
+        RequestVerdict::Refused => {
+            refused(state.code.unwrap_or(Code::Conflict), format!("the log says: refused: {reason}"))
+        }
+        RequestVerdict::Voided => refused(Code::RequestVoided, format!("the log says: voided: {reason}")),
+        RequestVerdict::Expired | RequestVerdict::NotSeen => {
+            let what =
+                format!("request {id} is behind the log's horizon, and what became of it is no longer known");
+            let problem = Problem::new(Code::UnknownOutcome, what).with_request(id);
+            Err(Box::new(problem.with_hint("holdfast status")))
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Two clusters that were told one place: refused, and parted where an older release let them both in.
+
+use crate::{damage::Failing, fixture::*};
+use holdfast_backup::{
+    Archiver, BackupError, Key, ObjectError, RepairError, Reuse, Store, To, Whose, backup, list, parting,
+    prune, repair, restore, survey, verify,
+};
+use holdfast_log::wal::Wal;
+use holdfast_rt::SystemClock;
+use holdfast_types::{DurationMs, NodeId};
+use object_store::local::LocalFileSystem;
+use std::{
+    collections::BTreeMap,
+    fs,
+    num::NonZeroUsize,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+const OTHER: &str = "another cluster";
+
+/// Every file below a directory, and what is in it.
+fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let mut all = BTreeMap::new();
+    let mut dirs = vec![dir.to_path_buf()];
+    while let Some(next) = dirs.pop() {
+        for entry in fs::read_dir(next).expect("lists") {
+            let path = entry.expect("an entry").path();
+            if path.is_dir() {
+                dirs.push(path);
+            } else {
+                let name = path.strip_prefix(dir).expect("below it").display().to_string();
+                all.insert(name, fs::read(path).expect("reads"));
+            }
+        }
+    }
+    all
+}
+
+/// Another cluster, with a store of its own.
+fn another(fixture: &BackupFixture) -> BackupFixture {
+    let other = BackupFixture { log: fixture.dir("other"), ..BackupFixture::new() };
+    Wal::create(&disk(), &other.log, OTHER, NodeId::from_u128(2)).expect("a log");
+    other
+}
+
+/// Two backups after so many batches each, and so many archived behind them.
+async fn backed_up(fixture: &BackupFixture, key: &Key, batches: u64, archived: u64) {
+    for _ in 0..2 {
+        append(&mut fixture.open(), batches, 300 + batches as usize);
+        backup(&fixture.store, key, fixture.source(), &SystemClock, Reuse::Objects).await.expect("a backup");
+    }
+    let mut archiver =
+        Archiver::start(fixture.store.clone(), key.clone(), fixture.source()).await.expect("starts");
+    append(&mut fixture.open(), archived, 300);
+    archiver.step().await.expect("archives");
+}
+
+/// What a store that ignored the conditions of older releases holds after two clusters used it.
+async fn taken(others_key: &Key) -> (BackupFixture, BackupFixture) {
+    let fixture = BackupFixture::new();
+    let other = another(&fixture);
+    backed_up(&fixture, &key(), 20, 3).await;
+    // What is archived of it goes on where that of the first one ends.
+    backed_up(&other, others_key, 15, 30).await;
+    for (name, bytes) in files(&other.objects) {
+        fs::write(fixture.objects.join(name), bytes).expect("writes");
+    }
+    (fixture, other)
+}
+
+#[tokio::test]
+async fn fm_b2_a_second_cluster_is_refused_and_changes_nothing() {
+    let fixture = BackupFixture::new();
+    backed_up(&fixture, &key(), 5, 3).await;
+    let (before, other) = (files(&fixture.objects), another(&fixture));
+    append(&mut other.open(), 9, 100);
+    for key in [key(), Key::new([8; 32])] {
+        let refused = backup(&fixture.store, &key, other.source(), &SystemClock, Reuse::Objects).await;
+        let Err(BackupError::Object(error @ ObjectError::OtherCluster { .. })) = refused else {
+            panic!("{refused:?}")
+        };
+        for expected in
+            ["another cluster's backups are here", CLUSTER, OTHER, "(since 20", "another directory"]
+        {
+            assert!(error.to_string().contains(expected), "{expected}: {error}");
+        }
+        let archiver = Archiver::start(fixture.store.clone(), key, other.source()).await;
+        assert!(archiver.expect_err("refused").to_string().contains("another cluster's backups"));
+    }
+    assert!(files(&fixture.objects) == before, "something was changed");
+
+    // Without the mark, which a rule for old objects may have removed, they still are the first one's.
+    fs::remove_file(fixture.objects.join("cluster")).expect("removed");
+    let refused = backup(&fixture.store, &key(), other.source(), &SystemClock, Reuse::Objects).await;
+    assert!(matches!(refused, Err(BackupError::Object(ObjectError::Mixed { .. }))), "{refused:?}");
+    fixture.backup().await;
+    assert_eq!(fixture.store.owner().await.expect("marked anew").cluster, CLUSTER);
+}
+
+#[tokio::test]
+async fn taken_over_destination_fails_without_further_loss() {
+    for others_key in [key(), Key::new([8; 32])] {
+        let (fixture, _other) = taken(&others_key).await;
+        let before = files(&fixture.objects);
+        let hint = "holdfast cluster repair-backups";
+        let made = backup(&fixture.store, &key(), fixture.source(), &SystemClock, Reuse::Objects).await;
+        let made = made.expect_err("it was taken").to_string();
+        assert!(made.contains("another cluster has taken") && made.contains(hint), "{made}");
+        let archived = Archiver::start(fixture.store.clone(), key(), fixture.source()).await;
+        assert!(archived.expect_err("it was taken").to_string().contains(hint));
+        let read = verify(&fixture.store, &key(), None).await.expect_err("they are mixed").to_string();
+        assert!(read.contains("two clusters") && read.contains(hint), "{read}");
+        let restored = fixture.restore("new", To::Last).await.expect_err("they are mixed").to_string();
+        assert!(restored.contains(hint), "{restored}");
+        // The one that took it removes nothing of the other.
+        let (one, now) = (NonZeroUsize::MIN, DurationMs::from_ms(0));
+        let pruned = prune(&fixture.store, &others_key, &SystemClock, one, now).await;
+        assert!(matches!(pruned, Err(ObjectError::Mixed { .. })), "{pruned:?}");
+        assert!(files(&fixture.objects) == before, "something was changed");
+        // In need, one can be named: it says itself whose it is.
+        let all = survey(&fixture.store, &key()).await.expect("reads");
+        let last = all.iter().rfind(|one| one.of == Whose::Cluster(CLUSTER.into())).expect("one").id;
+        let (to, new, identity) = (To::Event(last.event()), fixture.dir("new"), new_identity());
+        let restored =
+            restore(&fixture.store, &key(), Some(last), disk(), &new, to, &identity, time_of).await;
+        assert_eq!(restored.expect("restores").of, CLUSTER);
+    }
+}
+
+/// Parts the place with a store that fails at every single call in turn, as if it was killed there.
+async fn part_bit_by_bit(fixture: &BackupFixture, owner: Option<&str>) {
+    for calls in 0..10_000 {
+        let inner = LocalFileSystem::new_with_prefix(&fixture.objects).expect("a store");
+        let failing = Store::on(Arc::new(Failing::after(inner, calls)), "a store that fails".into());
+        let Ok(found) = parting(&failing, &key(), owner).await else { continue };
+        if repair(&failing, &key(), &found).await.is_ok() {
+            assert!(calls > 10, "it was tried at {calls} calls");
+            return;
+        }
+    }
+    panic!("it never comes to its end");
+}
+
+#[tokio::test]
+async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
+    for others_key in [key(), Key::new([8; 32])] {
+        let (fixture, other) = taken(&others_key).await;
+        let shares_key = others_key.id() == key().id();
+        let found = parting(&fixture.store, &key(), None).await;
+        if shares_key {
+            assert!(matches!(&found, Err(RepairError::Several { clusters, .. }) if clusters.len() == 2))
+        } else {
+            assert_eq!(found.expect("one cluster").owner, CLUSTER)
+        }
+        let missing = parting(&fixture.store, &key(), Some("nobody")).await;
+        assert!(matches!(missing, Err(RepairError::NotThere { .. })), "{missing:?}");
+        part_bit_by_bit(&fixture, Some(CLUSTER)).await;
+        assert!(parting(&fixture.store, &key(), None).await.expect("one cluster").is_done());
+
+        // The owner has all it had, and goes on.
+        assert_eq!(list(&fixture.store).await.expect("lists").len(), 2);
+        let head = events(&fixture.log).0;
+        assert_eq!(verify(&fixture.store, &key(), None).await.expect("verifies").reach, head);
+        assert_eq!(fixture.restore("new", To::Last).await.expect("restores").head, head);
+        append(&mut fixture.open(), 2, 300);
+        fixture.backup().await;
+        let (one, now) = (NonZeroUsize::MIN, DurationMs::from_ms(0));
+        prune(&fixture.store, &key(), &SystemClock, one, now).await.expect("prunes");
+        verify(&fixture.store, &key(), None).await.expect("verifies");
+
+        // So has the other, in a place of its own.
+        let name = if shares_key { OTHER.to_owned() } else { format!("key-{}", others_key.id()) };
+        let moved = Store::directory(&fixture.objects.join("others").join(name)).expect("a store");
+        if !shares_key {
+            let found = parting(&moved, &others_key, None).await.expect("one cluster");
+            repair(&moved, &others_key, &found).await.expect("marked");
+        }
+        let all = verify(&moved, &others_key, None).await.expect("verifies");
+        assert_eq!(all.reach, events(&other.log).0);
+        let refused = backup(&fixture.store, &others_key, other.source(), &SystemClock, Reuse::Objects).await;
+        assert!(matches!(refused, Err(BackupError::Object(ObjectError::OtherCluster { .. }))), "{refused:?}");
+    }
+}
+
+/// Only the mark was changed, as by a second cluster with the same key.
+#[tokio::test]
+async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
+    let fixture = BackupFixture::new();
+    append(&mut fixture.open(), 5, 300);
+    fixture.backup().await;
+    let mark = fixture.objects.join("cluster");
+    fs::write(&mark, format!("holdfast backup\nversion 1\ncluster {OTHER}\n")).expect("writes");
+    let object = fixture.stored().into_iter().find(|name| name.starts_with("objects/")).expect("one");
+    let good = fs::read(fixture.objects.join(&object)).expect("reads");
+    fs::write(fixture.objects.join(&object), &good[1..]).expect("writes");
+    let found = parting(&fixture.store, &key(), None).await.expect("one cluster");
+    assert!(!found.is_done() && found.others.is_empty());
+    let before = files(&fixture.objects);
+    repair(&fixture.store, &key(), &found).await.expect_err("its backup is damaged");
+    assert!(files(&fixture.objects) == before, "something was changed");
+    fs::write(fixture.objects.join(&object), &good).expect("writes");
+    repair(&fixture.store, &key(), &found).await.expect("given back");
+    assert_eq!(fixture.store.owner().await.expect("marked").cluster, CLUSTER);
+    fixture.backup().await;
+}
+
+/// `cp` and `aws s3 sync` write objects in any order, and date them anew.
+#[tokio::test]
+async fn old_key_backups_belong_to_owner_in_copied_store() {
+    let (fixture, former) = (BackupFixture::new(), Key::new([8; 32]));
+    for key in [&former, &key()] {
+        append(&mut fixture.open(), 5, 300);
+        backup(&fixture.store, key, fixture.source(), &SystemClock, Reuse::Objects).await.expect("a backup");
+    }
+    let oldest = list(&fixture.store).await.expect("lists")[0].id;
+    let manifest = fs::File::options().write(true).open(fixture.objects.join(format!("manifests/{oldest}")));
+    let later = SystemTime::now() + Duration::from_secs(60);
+    manifest.and_then(|manifest| manifest.set_modified(later)).expect("dated");
+    assert!(parting(&fixture.store, &key(), None).await.expect("one cluster").is_done());
+    let (one, now) = (NonZeroUsize::MIN, DurationMs::from_ms(0));
+    let pruned = prune(&fixture.store, &key(), &SystemClock, one, now).await.expect("prunes");
+    assert_eq!(pruned.removed, [oldest]);
+}

@@ -1,0 +1,469 @@
+//! An environment as the rollout planner sees it: desired and existing instances of each process, and which stay or go.
+//! Planning and explaining both use it, so explanations match the planner's decisions.
+
+use super::{
+    Observed, backoff,
+    edge_acks::Edges,
+    liveness::{is_offline, move_hold},
+    placement::{Fleet, Unplaced},
+    rollout::ask,
+};
+use crate::{
+    node_plans::ways,
+    nodes::NodeHealth,
+    state::{Deploy, DeployState, Environment, Instance, InstanceState, NodeState, Release, State},
+};
+use holdfast_types::{
+    DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,
+    manifest::{Process, RouteMode, Strategy},
+    plan::RouteMatch,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// How long open connections may delay the stop signal of a draining instance, or its stop grace if that is longer. The
+/// stop grace then starts again.
+const DRAIN_CONNECTIONS_TIMEOUT: DurationMs = DurationMs::from_secs(15);
+
+/// What the environment is doing.
+#[derive(Clone, Copy)]
+pub(super) enum Mode<'a> {
+    /// Nothing has ever served and nothing is under way.
+    Idle,
+    /// A deploy has succeeded and is kept running.
+    Steady(DeployId),
+    /// A deploy is under way.
+    Rolling(DeployId, &'a Deploy),
+}
+
+/// One instance and what the planner makes of it.
+#[derive(Clone)]
+pub(super) struct Replica<'a> {
+    pub(super) id: InstanceId,
+    pub(super) instance: &'a Arc<Instance>,
+    /// The replica whose volumes it has.
+    pub(super) index: Option<u32>,
+    /// Ready, and every edge knows.
+    pub(super) available: bool,
+    /// When it will have been ready for as long as is relied on; `None` while it is not ready.
+    pub(super) stable: Option<Timestamp>,
+    /// The routes that reach it when it is ready.
+    pub(super) ways: BTreeSet<RouteId>,
+}
+
+impl Replica<'_> {
+    pub(super) fn ready(&self) -> bool {
+        self.instance.state == InstanceState::Ready
+    }
+
+    /// Whether a deploy relies on it.
+    pub(super) fn is_stable(&self, now: Timestamp) -> bool {
+        self.stable.is_some_and(|at| now >= at)
+    }
+
+    /// Where it is counted: among all, and by each route.
+    fn counted(&self) -> impl Iterator<Item = Option<RouteId>> {
+        std::iter::once(None).chain(self.ways.iter().copied().map(Some))
+    }
+}
+
+/// How many of a process are available, in all and by each route that leads to it: during a rollout
+/// one release may answer a route that the other does not.
+pub(super) struct Available {
+    /// How many have to be left.
+    pub(super) least: u32,
+    /// By route; `None` counts all.
+    ways: BTreeMap<Option<RouteId>, u32>,
+}
+
+impl Available {
+    /// Removes a seat and returns the remaining count, if enough remain on each of its routes.
+    pub(super) fn spare(&mut self, replica: &Replica<'_>) -> Option<u32> {
+        let count = |way: &Option<RouteId>| self.ways.get(way).copied().unwrap_or(0);
+        let left =
+            replica.counted().map(|way| count(&way).saturating_sub(u32::from(replica.available))).min()?;
+        if left < self.least {
+            return None;
+        }
+        if replica.available {
+            for way in replica.counted() {
+                *self.ways.entry(way).or_default() -= 1;
+            }
+        }
+        Some(left)
+    }
+}
+
+/// One process: its desired and existing instances.
+#[derive(Default)]
+pub(super) struct Group<'a> {
+    /// How many are wanted.
+    pub(super) desired: u32,
+    /// How many may stay: until a deploy cuts over, also as many as there were before.
+    pub(super) most: u32,
+    /// The target's manifest has this process.
+    pub(super) declared: bool,
+    /// The target gives it volumes.
+    pub(super) has_volumes: bool,
+    /// The routes through which the target's instances are reached.
+    pub(super) ways: BTreeSet<RouteId>,
+    /// A route leads to old ones that the target's do not answer: it moves, or goes, at cutover, and
+    /// until then only the old ones serve it.
+    pub(super) held: bool,
+    /// Live and to stay.
+    pub(super) keep: Vec<Replica<'a>>,
+    /// Live, serving or able to, and to be replaced.
+    pub(super) old: Vec<Replica<'a>>,
+    /// Live, of a failed deploy, and not serving.
+    pub(super) useless: Vec<Replica<'a>>,
+    /// Live, and has to stop: its node is disabled, or its environment deleted.
+    pub(super) evicted: Vec<Replica<'a>>,
+    /// Live on an offline node. They count as missing, and stay in the plans of edges until they are replaced.
+    pub(super) stranded: Vec<Replica<'a>>,
+    /// The target, or an instance that may run, declares the process `unique`.
+    pub(super) unique: bool,
+    /// The instance that has to stop before another is placed, because one of the two is unique.
+    pub(super) rival: Option<InstanceId>,
+    /// Can never run.
+    pub(super) failed: Vec<Replica<'a>>,
+    /// Take no new connection; not released yet.
+    pub(super) draining: Vec<Replica<'a>>,
+    /// How many draining or doomed instances may still be running.
+    pub(super) lingering: u32,
+}
+
+impl Group<'_> {
+    pub(super) fn kept_available(&self) -> u32 {
+        self.keep.iter().filter(|replica| replica.available).count() as u32
+    }
+
+    pub(super) fn live(&self) -> u32 {
+        (self.keep.len() + self.old.len()) as u32
+    }
+
+    pub(super) fn available(&self) -> Available {
+        let mut ways = BTreeMap::<Option<RouteId>, u32>::new();
+        for replica in self.keep.iter().chain(&self.old).filter(|replica| replica.available) {
+            replica.counted().for_each(|way| *ways.entry(way).or_default() += 1);
+        }
+        Available { least: self.desired, ways }
+    }
+
+    /// Whether one of the instances to keep is stable.
+    pub(super) fn is_proven(&self, now: Timestamp) -> bool {
+        self.desired == 0 || self.keep.iter().any(|replica| replica.is_stable(now))
+    }
+
+    /// All that is wanted is available and stable, and nothing is left to be replaced before cutover.
+    pub(super) fn is_rolled(&self, now: Timestamp) -> bool {
+        let wanted =
+            self.keep.iter().filter(|replica| replica.index.is_none_or(|index| index < self.desired));
+        let relied_on = wanted.filter(|replica| replica.available && replica.is_stable(now)).count() as u32;
+        (self.desired..=self.most).contains(&(self.keep.len() as u32))
+            && relied_on >= self.desired
+            && (self.old.is_empty() || self.held)
+            && self.useless.is_empty()
+            && self.evicted.is_empty()
+    }
+}
+
+/// Everything about one environment that a pass decides on.
+pub(super) struct Survey<'a> {
+    pub(super) state: &'a State,
+    pub(super) env_id: EnvId,
+    pub(super) env: &'a Arc<Environment>,
+    pub(super) observed: &'a Observed,
+    pub(super) now: Timestamp,
+    pub(super) mode: Mode<'a>,
+    /// A deploy that nothing is placed for yet, since its secrets are not all there. What serves is kept
+    /// running meanwhile.
+    pub(super) waiting: Option<(DeployId, &'a Deploy)>,
+    /// What the target runs.
+    pub(super) release: Option<&'a Arc<Release>>,
+    pub(super) strategy: Strategy,
+    pub(super) edges: Arc<Edges>,
+    /// Instances that break a placement rule of the target.
+    pub(super) misplaced: BTreeSet<InstanceId>,
+    pub(super) groups: BTreeMap<Name, Group<'a>>,
+    /// The routes through which a process of a release is reached. Instances are many, releases few.
+    ways: BTreeMap<(ReleaseId, Name), BTreeSet<RouteId>>,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn new(
+        state: &'a State,
+        env_id: EnvId,
+        observed: &'a Observed,
+        now: Timestamp,
+    ) -> Option<Self> {
+        Self::with_edges(state, env_id, observed, now, Arc::new(Edges::new(state, observed, now)))
+    }
+
+    /// The same with edges that were surveyed before.
+    pub(super) fn with_edges(
+        state: &'a State,
+        env_id: EnvId,
+        observed: &'a Observed,
+        now: Timestamp,
+        edges: Arc<Edges>,
+    ) -> Option<Self> {
+        let env = state.envs.get(&env_id)?;
+        let find = |id: Option<DeployId>| id.and_then(|id| Some((id, state.deploys.get(&id)?)));
+        let rolling: Option<(DeployId, &'a Arc<Deploy>)> = find(env.rolling);
+        let waiting = rolling.filter(|(_, deploy)| state.awaits_secrets(deploy));
+        let (mode, target) = match (rolling.filter(|_| waiting.is_none()), find(env.serving)) {
+            (Some((id, deploy)), _) => (Mode::Rolling(id, deploy), Some(deploy)),
+            (None, Some((id, deploy))) => (Mode::Steady(id), Some(deploy)),
+            (None, None) => (Mode::Idle, None),
+        };
+        let release = target.and_then(|deploy| state.releases.get(&deploy.release));
+        let wanted = state.wanted(env);
+        let mut groups = BTreeMap::<Name, Group<'a>>::new();
+        for (name, process) in release.iter().flat_map(|release| &release.manifest.processes) {
+            let group = groups.entry(name.clone()).or_default();
+            group.declared = true;
+            group.has_volumes =
+                release.is_some_and(|release| release.manifest.volumes_of(name).next().is_some());
+            group.rival = release.and_then(|release| state.rival(env_id, release, name));
+            group.unique = process.unique || group.rival.is_some();
+            group.desired = wanted.get(name).copied().unwrap_or(process.replicas);
+            group.most = match mode {
+                Mode::Rolling(_, deploy) if deploy.state != DeployState::Cutover && env.serving.is_some() => {
+                    group.desired.max(env.scale.get(name).copied().unwrap_or(0))
+                }
+                _ => group.desired,
+            };
+            group.ways = release.map_or_else(BTreeSet::new, |release| ways(state, env_id, release, name));
+        }
+        let misplaced = state.misplaced(env_id);
+        let ways = BTreeMap::new();
+        let waiting = waiting.map(|(id, deploy)| (id, deploy.as_ref()));
+        let strategy = state.strategy(env);
+        let mut survey = Self {
+            state,
+            env_id,
+            env,
+            observed,
+            now,
+            mode,
+            waiting,
+            release,
+            strategy,
+            edges,
+            misplaced,
+            groups,
+            ways,
+        };
+        for (id, instance) in state.instances_of(env_id) {
+            survey.replica(id, instance);
+        }
+        Some(survey)
+    }
+
+    fn replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
+        let (release, process) = (self.state.releases.get(&instance.release), &instance.process);
+        let node = self.state.nodes.get(&instance.node);
+        let stranded = node.is_some_and(|node| is_offline(self.observed, (instance.node, node), self.now));
+        let available =
+            instance.state == InstanceState::Ready && !stranded && self.edges.acknowledged(instance.routed);
+        let index = release
+            .filter(|release| !release.manifest.volumes.is_empty())
+            .and_then(|_| self.state.replica_of(id));
+        let leaving = index.is_none() && (self.is_leaving(instance) || self.misplaced.contains(&id));
+        let useless = self.is_useless(instance);
+        let target = match self.mode {
+            Mode::Idle => None,
+            Mode::Steady(id) | Mode::Rolling(id, _) => Some(id),
+        };
+        let rolling = matches!(self.mode, Mode::Rolling(..));
+        let reached = || Some(ways(self.state, self.env_id, release?, process));
+        let known = self.ways.entry((instance.release, process.clone()));
+        let ways = known.or_insert_with(|| reached().unwrap_or_default()).clone();
+        // What serves is relied on as soon as it is ready, a deploy's instances only when they have stayed so.
+        let tried = release.filter(|_| rolling && !self.is_cut_over());
+        let settling = tried.map_or_else(Default::default, |release| release.settling(process));
+        let stable = (instance.state == InstanceState::Ready).then(|| instance.since.plus(settling));
+        let lingers = self.lingers(instance);
+        let recreate = self.strategy == Strategy::Recreate && target.is_some();
+        // An unresponsive instance stays only if it belongs to the serving release, since it may recover.
+        let sound = instance.state == InstanceState::Ready || self.is_wanted(instance);
+        let fits = sound && target.is_some_and(|id| self.state.is_as_of(instance, id));
+        let group = self.groups.entry(instance.process.clone()).or_default();
+        let recreate = recreate || group.unique || group.has_volumes || (index.is_some() && target.is_some());
+        // An instance of a failed deploy that serves is kept until the next deploy.
+        let serves_on =
+            !rolling && !recreate && instance.state == InstanceState::Ready && group.ways.is_subset(&ways);
+        let is_held = rolling && group.declared && !ways.is_subset(&group.ways);
+        let replica = Replica { id, instance, index, available, stable, ways };
+        let place = match instance.state {
+            InstanceState::Stopped => return,
+            InstanceState::Failed => &mut group.failed,
+            InstanceState::Draining if instance.released => {
+                group.lingering += u32::from(lingers);
+                return;
+            }
+            InstanceState::Draining => &mut group.draining,
+            _ if self.state.is_evicted(instance) => &mut group.evicted,
+            _ if useless => &mut group.useless,
+            _ if stranded => &mut group.stranded,
+            _ if !leaving && (fits || serves_on) => {
+                group.keep.push(replica);
+                return;
+            }
+            _ => {
+                group.held |= is_held;
+                &mut group.old
+            }
+        };
+        place.push(replica);
+        group.lingering += u32::from(lingers);
+    }
+
+    /// A process as the target declares it.
+    pub(super) fn process(&self, name: &Name) -> Option<&'a Process> {
+        self.release?.manifest.processes.get(name)
+    }
+
+    /// It may still run while it goes. What was on a lost node cannot be waited for.
+    fn lingers(&self, instance: &Instance) -> bool {
+        let node = self.state.nodes.get(&instance.node);
+        node.is_some_and(|node| node.health == NodeHealth::Reachable)
+    }
+
+    /// Its node is being emptied.
+    fn is_leaving(&self, instance: &Instance) -> bool {
+        self.state.nodes.get(&instance.node).is_none_or(|node| node.state == NodeState::Draining)
+    }
+
+    /// It is of the deploy under way, or of what serves.
+    fn is_wanted(&self, instance: &Instance) -> bool {
+        let is_as_serving = |id| instance.was_ready && self.state.is_as_of(instance, id);
+        Some(instance.deploy) == self.env.rolling
+            || Some(instance.deploy) == self.env.serving
+            || self.env.serving.is_some_and(is_as_serving)
+    }
+
+    /// It belongs to a failed deploy and does not serve. During another deploy, an instance that has served before may
+    /// still recover.
+    fn is_useless(&self, instance: &Instance) -> bool {
+        let wanted = self.is_wanted(instance);
+        let hopeless = match self.mode {
+            Mode::Rolling(..) => !instance.was_ready,
+            Mode::Steady(_) | Mode::Idle => true,
+        };
+        !wanted && hopeless && instance.state != InstanceState::Ready
+    }
+
+    /// A host that changes from a `tls` route to an HTTP route and has no certificate yet. Its old instances have one.
+    pub(super) fn uncertified(&self) -> Option<HostPattern> {
+        let org = self.state.org_of(self.env_id).filter(|_| self.strategy == Strategy::Rolling)?;
+        let routes = self.release?.manifest.routes.iter().filter(|route| route.mode == Some(RouteMode::Http));
+        let is_served_by_app = |host| {
+            let route = self.state.route_keys.get(&RouteMatch::Tls { host });
+            route.is_some() && self.groups.values().any(|group| group.held)
+        };
+        let mut hosts = routes.filter_map(|route| route.host.clone());
+        hosts.find(|host| {
+            host.exact().is_some_and(is_served_by_app) && self.state.certificates.chosen(org, host).is_none()
+        })
+    }
+
+    /// Until when nothing is placed, because too much failed just before.
+    pub(super) fn held_until(&self) -> Option<Timestamp> {
+        let until = self.env.last_failed.plus(backoff(self.env.failed_in_a_row));
+        (self.env.failed_in_a_row > 0 && until > self.now).then_some(until)
+    }
+
+    /// How many may be placed now: the missing ones, with a surge of at most one. If old ones must stay until cutover,
+    /// all are placed at once. With `recreate` the old ones must be gone first.
+    pub(super) fn room(&self, group: &Group<'_>) -> u32 {
+        if group.has_volumes {
+            return self.vacancies(group).len() as u32;
+        }
+        if group.rival.is_some() {
+            return 0;
+        }
+        let missing = group.desired.saturating_sub(group.keep.len() as u32 + self.unmoved(group));
+        if self.strategy == Strategy::Recreate {
+            return if self.is_clear(group) { missing } else { 0 };
+        }
+        if group.held {
+            return missing;
+        }
+        missing.min((group.most + 1).saturating_sub(group.live()))
+    }
+
+    /// Whether an instance of the same process as the old ones may run on an offline node.
+    pub(super) fn has_unconfirmed(&self, group: &Group<'_>) -> bool {
+        let process = group.old.first().map(|replica| &replica.instance.process);
+        let mut own = self.state.instances_of(self.env_id).filter(|(_, it)| Some(&it.process) == process);
+        own.any(|(_, instance)| self.state.may_run(instance) && !self.lingers(instance))
+    }
+
+    /// How many instances on offline nodes may not be replaced now.
+    fn unmoved(&self, group: &Group<'_>) -> u32 {
+        let nodes: BTreeSet<_> = group.stranded.iter().map(|replica| replica.instance.node).collect();
+        let is_held =
+            |node: &_| move_hold(self.state, self.observed, (self.env_id, *node), self.now).is_some();
+        let held: BTreeSet<_> = nodes.into_iter().filter(is_held).collect();
+        group.stranded.iter().filter(|replica| held.contains(&replica.instance.node)).count() as u32
+    }
+
+    /// Whether nothing runs that a recreated instance must not overlap with: any outgoing instance during a change of
+    /// release, otherwise those of its own process.
+    fn is_clear(&self, group: &Group<'_>) -> bool {
+        let moves = matches!(self.mode, Mode::Rolling(..)) || self.env.is_unsettled();
+        let lingers = |group: &Group<'_>| group.lingering > 0 || !group.old.is_empty();
+        // After a failure a hand-over may wait for long, such as for a lost node.
+        let counts = |group: &&Group<'_>| !group.has_volumes || matches!(self.mode, Mode::Rolling(..));
+        !(lingers(group) || moves && self.groups.values().filter(counts).any(lingers))
+    }
+
+    /// Everything that a deploy waits for before its cutover is there.
+    pub(super) fn is_rolled(&self) -> bool {
+        self.groups.values().filter(|group| group.declared).all(|group| group.is_rolled(self.now))
+            && self.uncertified().is_none()
+    }
+
+    /// Why what is missing would find no place even if what it replaces were gone; `None` if it would.
+    pub(super) fn unplaced_alone(&self) -> Option<Unplaced> {
+        let kept: BTreeSet<InstanceId> =
+            self.groups.values().flat_map(|group| &group.keep).map(|replica| replica.id).collect();
+        let mut fleet = Fleet::new(self.state, self.observed, self.now);
+        // Processes with volumes take over their own memory.
+        let is_plain = |process: &Name| self.groups.get(process).is_none_or(|group| !group.has_volumes);
+        let going = self
+            .state
+            .instances_of(self.env_id)
+            .filter(|(id, it)| !kept.contains(id) && is_plain(&it.process));
+        going.filter(|(_, found)| found.holds_memory()).for_each(|(_, found)| fleet.give_back(found));
+        let missing = |group: &Group<'_>| group.desired.saturating_sub(group.keep.len() as u32);
+        let mut asks = self
+            .groups
+            .iter()
+            .filter(|(name, _)| is_plain(name))
+            .filter_map(|(name, group)| ask(self, name, missing(group)));
+        asks.find_map(|ask| fleet.place(self.state, &ask).unplaced)
+    }
+
+    /// How long connections to a draining instance may stay open before it is stopped. A longer stop grace indicates
+    /// long-lived connections. With `recreate`, new instances wait for it.
+    pub(super) fn open_wait(&self, instance: &Instance) -> DurationMs {
+        let process = self.state.releases.get(&instance.release);
+        let process = process.and_then(|release| release.manifest.processes.get(&instance.process));
+        match self.strategy {
+            Strategy::Recreate => DurationMs::from_ms(0),
+            Strategy::Rolling if self.state.is_unique(instance) => DurationMs::from_ms(0),
+            Strategy::Rolling => {
+                process.map_or(DRAIN_CONNECTIONS_TIMEOUT, |own| own.stop_grace.max(DRAIN_CONNECTIONS_TIMEOUT))
+            }
+        }
+    }
+
+    /// The deploy is past the point where its instances replace others one by one.
+    pub(super) fn is_cut_over(&self) -> bool {
+        matches!(self.mode, Mode::Rolling(_, deploy) if deploy.state == DeployState::Cutover)
+    }
+}

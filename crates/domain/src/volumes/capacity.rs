@@ -1,0 +1,123 @@
+//! Room for volumes: what leases say, less what the log has promised since.
+
+use super::VolumeRefusal;
+use crate::{
+    decide::missing,
+    observed::{Observed, RoleStatus},
+    plan::ALERT_LISTED_NODES_MAX,
+    rejection::Rejection,
+    state::{Node, State},
+};
+use holdfast_types::{
+    ByteSize, EnvId, NodeId, VolumeId,
+    plan::{NodeRole, Reason},
+    volume::{DesiredVolume, NodeVolumes, Usage},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The room that is left on a node: what its lease says, less the volumes and the growth that it does not count yet.
+pub fn room(state: &State, node: NodeId, seen: &NodeVolumes) -> ByteSize {
+    let wanted = state.volumes.on_node(node).filter(|(_, volume)| volume.desired == DesiredVolume::Active);
+    let promised = wanted.map(|(id, volume)| match (seen.usage.contains_key(&id), volume.ready) {
+        (true, Some(_)) => volume.size.bytes().saturating_sub(volume.report.size.bytes()),
+        (true, None) => 0,
+        (false, Some(_)) if volume.report.condition != holdfast_types::volume::Condition::Ready => 0,
+        (false, _) => volume.size.bytes(),
+    });
+    ByteSize::from_bytes(promised.fold(seen.room.bytes(), u64::saturating_sub))
+}
+
+/// What the leases of agents said of their disks when a command was made.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rooms(BTreeMap<NodeId, Seen>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Seen {
+    volumes: Option<Arc<NodeVolumes>>,
+    is_pressed: bool,
+}
+
+impl Rooms {
+    /// By the newest leases.
+    pub fn of(observed: &Observed) -> Self {
+        let seen = |agent: &RoleStatus| Seen {
+            volumes: agent.volumes.clone(),
+            is_pressed: agent.pressure == Some(Reason::DiskFull),
+        };
+        Self(observed.nodes.iter().filter_map(|(id, it)| Some((*id, seen(it.agent.as_ref()?)))).collect())
+    }
+
+    /// How full a volume on this node is.
+    pub(super) fn usage(&self, node: NodeId, volume: VolumeId) -> Option<&Usage> {
+        self.0.get(&node)?.volumes.as_ref()?.usage.get(&volume)
+    }
+
+    /// The room on a node, whether it takes new volumes or not.
+    fn left(&self, state: &State, id: NodeId, node: &Node) -> Result<ByteSize, VolumeRefusal> {
+        let why = match self.0.get(&id).map(|seen| seen.volumes.as_deref()) {
+            _ if node.health != crate::NodeHealth::Reachable => "it is offline",
+            Some(Some(NodeVolumes { unsupported: Some(why), .. })) => why,
+            Some(Some(seen)) => return Ok(room(state, id, seen)),
+            Some(None) => "its agent is too old for volumes; upgrade it",
+            None => "its agent has not renewed its lease with this server yet; try again",
+        };
+        Err(VolumeRefusal::Node { node: node.name.clone(), why: why.to_owned() })
+    }
+
+    /// Rejects a node on which a volume cannot grow by `wanted`. Gives the node's room.
+    ///
+    /// # Errors
+    /// The node is unknown, offline, without support for volumes, or too full.
+    pub fn fits(&self, state: &State, id: NodeId, wanted: ByteSize) -> Result<ByteSize, Rejection> {
+        let node = state.nodes.get(&id).ok_or_else(|| missing(format!("node {id}")))?;
+        match self.left(state, id, node)? {
+            room if room < wanted => {
+                Err(VolumeRefusal::NoRoom { node: node.name.clone(), room, wanted }.into())
+            }
+            room => Ok(room),
+        }
+    }
+
+    /// Rejects a node that takes no new volume of this size. Gives the node's room.
+    ///
+    /// # Errors
+    /// As [`Self::fits`]; or the node is not active, or under disk pressure.
+    pub fn takes(&self, state: &State, id: NodeId, wanted: ByteSize) -> Result<ByteSize, Rejection> {
+        let node = state.nodes.get(&id).ok_or_else(|| missing(format!("node {id}")))?;
+        let why = if !node.roles.contains(&NodeRole::Agent) {
+            "it has no agent".to_owned()
+        } else if node.state != crate::state::NodeState::Active {
+            format!("it is {:?}", node.state).to_lowercase()
+        } else if self.0.get(&id).is_some_and(|seen| seen.is_pressed) {
+            "its disk is nearly full".to_owned()
+        } else {
+            return self.fits(state, id, wanted);
+        };
+        Err(VolumeRefusal::Node { node: node.name.clone(), why }.into())
+    }
+
+    /// The node for a new volume that no instance waits for. Volumes of one replica stay together, since one process
+    /// may mount them all; other replicas are avoided; then the most room wins.
+    pub(super) fn choose(
+        &self,
+        state: &State,
+        (env, replica): (EnvId, u32),
+        wanted: ByteSize,
+    ) -> Result<NodeId, Rejection> {
+        let (mut fitting, mut refusals) = (Vec::new(), Vec::new());
+        for (id, _) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
+            let has = |is_same: bool| {
+                let mut own = state.volumes.of_env(env).filter(|(_, it)| it.is_current() && it.node == *id);
+                own.any(|(_, it)| (it.replica == replica) == is_same)
+            };
+            match self.takes(state, *id, wanted) {
+                Ok(room) => fitting.push((has(true), !has(false), room, *id)),
+                Err(refusal) => refusals.push(refusal.to_string()),
+            }
+        }
+        refusals.truncate(ALERT_LISTED_NODES_MAX);
+        let why = if refusals.is_empty() { "no node has an agent".to_owned() } else { refusals.join(". ") };
+        let best = fitting.into_iter().max().map(|(.., id)| id);
+        best.ok_or_else(|| VolumeRefusal::NoNode { wanted, why }.into())
+    }
+}

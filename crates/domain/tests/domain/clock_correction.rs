@@ -1,0 +1,152 @@
+//! The log's time was told from a wrong clock, and is set back: nothing waits for as long as the clock was wrong, and
+//! no request runs twice.
+
+use crate::sim_cluster::{SimCluster, manifest, name};
+use holdfast_domain::{
+    Actor, ClusterCommand, Command, Event, Handled, NewToken, RequestCommand, Role, Spent, TokenCommand,
+    state::DeployState,
+};
+use holdfast_types::{
+    ByteSize, DurationMs, RequestId, Timestamp, TokenId, limits,
+    plan::{Change, NodeRole},
+};
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+
+const DAY: DurationMs = DurationMs::from_secs(24 * 3600);
+const HOURS: DurationMs = DurationMs::from_secs(8 * 3600);
+
+fn token(sim: &mut SimCluster, hash: u8, life: DurationMs) -> TokenId {
+    let token = NewToken { name: name("ci"), hash: [hash; 32], expires: Some(sim.now.plus(life)) };
+    let events = sim.ok(Command::Token(TokenCommand::Create { org: sim.org, role: Role::Owner, token }));
+    let Event::TokenCreated { token, .. } = events[0] else { panic!("a token") };
+    token
+}
+
+/// A minute in which agents and planners do what there is to do.
+fn rest(sim: &mut SimCluster) {
+    for _ in 0..60 {
+        sim.lease_all();
+        sim.plan();
+        sim.agents(&mut |_, _| Change::Ready);
+        sim.wait(DurationMs::from_secs(1));
+    }
+}
+
+#[test]
+fn clock_correction_resets_deadlines_from_wrong_clock() {
+    let mut sim = SimCluster::new();
+    sim.node("n1", &[NodeRole::Agent], ByteSize::from_mib(512));
+    let (before, ended) = (token(&mut sim, 8, HOURS), token(&mut sim, 7, DurationMs::from_secs(1)));
+    sim.wait(DurationMs::from_secs(60));
+    let right = sim.now;
+    sim.now = right.plus(DAY).plus(DAY);
+    let late = token(&mut sim, 9, HOURS);
+    sim.apply(manifest("shop", "1", &[("web", 1, 32)], None)).expect("accepted");
+    rest(&mut sim);
+    let env = sim.env("shop", "prod");
+    assert!(sim.state.instances_of(env).count() > 0 && sim.state.at > right.plus(DAY));
+
+    assert_eq!(
+        sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: sim.state.at, spent: Spent::default() })),
+        []
+    );
+    let by_others = Command::Cluster(ClusterCommand::CorrectClock { to: right, spent: Spent::default() });
+    let settled = sim.submit_as(Actor::Token(before), &by_others, None, None);
+    assert!(
+        matches!(&settled, Handled::Decided { events, .. } if events.is_empty())
+            || matches!(settled, Handled::Rejected(_))
+    );
+    sim.now = right;
+    let events = sim.ok(by_others);
+    assert!(matches!(events[..], [Event::ClockCorrected { to, .. }] if to == right), "{events:?}");
+    assert_eq!(
+        sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: right, spent: Spent::default() })),
+        [],
+        "once is enough"
+    );
+
+    let state = &sim.state;
+    assert_eq!(state.at, right);
+    let expires = |token| state.tokens[&token].expires;
+    assert_eq!(expires(late), Some(right.plus(HOURS)), "it lives for as long as was said");
+    assert!(expires(before).expect("an end") < right.plus(HOURS) && state.tokens[&before].lives(right));
+    assert!(!state.tokens[&ended].lives(right));
+    for deploy in state.deploys.values() {
+        assert!(
+            deploy.started <= right && deploy.deadline <= right.plus(limits::DEPLOY_DEADLINE),
+            "{deploy:?}"
+        );
+    }
+    for (_, instance) in state.instances_of(env) {
+        assert!(instance.since <= right && instance.allocated <= right, "{instance:?}");
+    }
+    // What comes next is decided at once.
+    sim.observed.since = right;
+    sim.apply(manifest("shop", "2", &[("web", 1, 32)], None)).expect("accepted");
+    rest(&mut sim);
+    let latest = sim.state.envs[&env].latest.expect("a deploy");
+    assert_eq!(sim.state.deploys[&latest].state, DeployState::Succeeded);
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// A request created this long after the start, by the client's clock.
+    Ask(u8),
+    /// All verdicts but so many are forgotten.
+    Forget(u8),
+    /// The server's clock is ahead from now on.
+    Ahead,
+    /// It is set right, and the log's time with it; whether what was forgotten was looked for in time.
+    Correct(bool),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        8 => (0..60u8).prop_map(Step::Ask),
+        2 => (0..8u8).prop_map(Step::Forget),
+        1 => Just(Step::Ahead),
+        1 => any::<bool>().prop_map(Step::Correct),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn request_runs_once_across_clock_rollbacks(all in prop::collection::vec(step(), 1..120)) {
+        let (mut sim, asker) = (SimCluster::new(), Actor::Token(TokenId::from_u128(1)));
+        let (first, second) = (sim.now, DurationMs::from_secs(1));
+        let (mut right, mut over) = (first, BTreeSet::new());
+        let id = |nth: u8| RequestId::from_parts(first.plus(DurationMs::from_secs(u64::from(nth))), 1);
+        for step in all {
+            (sim.now, right) = (sim.now.plus(second), right.plus(second));
+            match step {
+                Step::Ask(nth) => {
+                    let void = Command::Request(RequestCommand::Void { request: RequestId::from_parts(sim.now, 1 << 40) });
+                    let settled = sim.submit_as(asker, &void, Some((id(nth), [1; 32])), None);
+                    prop_assert!(!matches!(settled, Handled::Decided { .. }) || over.insert(id(nth)), "{nth} ran twice");
+                }
+                Step::Forget(left) => {
+                    if let Some(to) = sim.state.requests.horizon_for(left.into()) {
+                        sim.ok(Command::Request(RequestCommand::MoveHorizon { to }));
+                    }
+                }
+                Step::Ahead => sim.now = sim.now.max(right.plus(DurationMs::from_secs(30))),
+                Step::Correct(is_looked_for) => {
+                    let requests = &sim.state.requests;
+                    let forgotten = |id: &&RequestId| id.time() >= right && requests.get(**id).is_none();
+                    let ids = over.iter().filter(forgotten).copied().collect();
+                    let horizon = if is_looked_for { requests.horizon() } else { Timestamp::from_ms(1) };
+                    let spent = Spent { ids, since: right, horizon };
+                    let is_ahead = sim.state.at > right.plus(limits::CLOCK_SKEW_MAX);
+                    sim.now = right;
+                    let events = sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: right, spent }));
+                    prop_assert_eq!(events.len(), usize::from(is_ahead));
+                    if is_ahead && is_looked_for {
+                        prop_assert!(sim.state.requests.horizon() <= right, "fresh requests wait for nothing");
+                    }
+                    sim.now = sim.now.max(sim.state.at);
+                }
+            }
+        }
+    }
+}

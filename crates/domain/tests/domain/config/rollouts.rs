@@ -1,0 +1,587 @@
+//! Staged rollouts: a reader gets all of a release or none of it.
+
+use super::{Desk, confirmed, key, refusal, reviewed, set};
+use crate::sim_cluster::{crashed, manifest};
+use holdfast_domain::{
+    Actor, Command, Content, Event, Rejection, State,
+    config::{ChangeStep, ConfigCommand, ConfigRefusal, Edit, Put, Reviewers, RolloutStep, Settings, Value},
+    plan::{ClientReport, ClientReports, publishing, staging},
+    state::{Reader, bucket},
+    view::Views,
+};
+use holdfast_types::{
+    ByteSize, ClientId, DurationMs, EventId, InstanceId, NamespaceId, NodeId, PersonId, Stages, ValueKind,
+    plan::{Change, NodeRole, Reason},
+};
+use proptest::prelude::*;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+fn stages(text: &str) -> Stages {
+    text.parse().expect("stages")
+}
+
+impl Desk {
+    fn write_in(
+        &mut self,
+        namespace: NamespaceId,
+        edits: &[Edit],
+        plan: &str,
+    ) -> Result<Vec<Event>, Rejection> {
+        let (by, edits, stages) = (self.cid, edits.to_vec(), stages(plan));
+        self.says(by, ConfigCommand::WriteInStages { namespace, edits, note: "".into(), stages })
+    }
+
+    /// Of the release that goes out now.
+    fn rollout(
+        &mut self,
+        by: PersonId,
+        namespace: NamespaceId,
+        step: RolloutStep,
+    ) -> Result<Vec<Event>, Rejection> {
+        let release = self.sim.state.config.namespaces[&namespace].release;
+        self.says(by, ConfigCommand::Rollout { namespace, release, step })
+    }
+
+    fn stage(&self, namespace: NamespaceId) -> Option<u8> {
+        Some(self.sim.state.config.rollout(namespace)?.stage)
+    }
+
+    fn client(&self, client: &str, namespace: NamespaceId, at: &str) -> Option<String> {
+        self.read_as(Reader::Client(client), namespace, at)
+    }
+}
+
+#[test]
+fn percentage_buckets_match_documentation() {
+    let namespace = NamespaceId::from_u128(1);
+    assert_eq!(namespace.to_string(), "ns_00000000000000000000000001");
+    let places = ["web-1", "web-2", "web-3"].map(|client| bucket(namespace, 7, client));
+    assert_eq!(places, [37, 19, 29]);
+}
+
+#[test]
+fn rolls_out_to_named_clients_then_percentage_then_all() {
+    let mut desk = Desk::new();
+    let shop = desk.namespace("shop", Settings::default());
+    let child = desk.namespace("shop/eu", Settings::default());
+    desk.write(shop, &[set("a", "old"), set("b", "old")]).expect("written");
+    desk.write_in(shop, &[set("a", "new"), set("c", "new")], "canary;100%").expect("begun");
+    let all = |desk: &Desk, reader: Reader<'_>, at| ["a", "b", "c"].map(|key| desk.read_as(reader, at, key));
+    let [old, new] = ["old", "new"].map(|text| Some(text.to_owned()));
+    for at in [shop, child] {
+        assert_eq!(all(&desk, Reader::Anonymous, at), [old.clone(), old.clone(), None]);
+        assert_eq!(all(&desk, Reader::Client("web"), at), [old.clone(), old.clone(), None]);
+        assert_eq!(all(&desk, Reader::Client("canary"), at), [new.clone(), old.clone(), new.clone()]);
+    }
+    let (ann, seen) = (desk.ann, RolloutStep::Promote { stage: 0 });
+    desk.rollout(ann, shop, seen.clone()).expect("promoted");
+    assert_eq!(desk.client("web", child, "a"), new);
+    assert_eq!(desk.read(child, "a"), old, "who does not say who it is waits for the end");
+    assert!(
+        matches!(refusal(desk.rollout(ann, shop, seen)), ConfigRefusal::OtherStage { .. }),
+        "looked at before"
+    );
+    let busy = refusal(desk.write(shop, &[set("b", "newer")]));
+    assert!(matches!(busy, ConfigRefusal::GoesOut { release: 2, .. }), "{busy}");
+    desk.rollout(ann, shop, RolloutStep::Promote { stage: 1 }).expect("finished");
+    assert_eq!(desk.read(child, "a"), new);
+    desk.write(shop, &[set("b", "newer")]).expect("free again");
+}
+
+#[test]
+fn abort_restores_values_and_moves_review_base() {
+    let mut desk = Desk::new();
+    let shop = desk.namespace("shop", reviewed());
+    let (ann, bob, cid) = (desk.ann, desk.bob, desk.cid);
+    let publish = |desk: &mut Desk, edits: &[Edit], plan: &str| {
+        let change = desk.draft(cid, shop, edits);
+        desk.step(cid, change, ChangeStep::Submit).expect("submitted");
+        desk.approve(bob, change).expect("approved");
+        let stages = stages(plan);
+        desk.step(ann, change, ChangeStep::PublishInStages { stages }).expect("published")
+    };
+    publish(&mut desk, &[set("a", "old")], "");
+    publish(&mut desk, &[set("a", "new"), set("b", "new")], "canary");
+    let other = desk.draft(cid, shop, &[set("a", "other")]);
+    desk.step(cid, other, ChangeStep::Submit).expect("submitted");
+    let no = desk.rollout(cid, shop, RolloutStep::Abort { why: "".into() });
+    assert!(matches!(refusal(no), ConfigRefusal::NotAReviewer { .. }), "a developer publishes nothing here");
+    let aborted = desk.rollout(bob, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
+    let kinds: Vec<&str> = aborted.iter().map(Event::kind).collect();
+    assert_eq!(kinds, ["rollout.aborted", "change.reopened"]);
+    for reader in [Reader::Anonymous, Reader::Client("canary"), Reader::Newest] {
+        assert_eq!(desk.read_as(reader, shop, "a").as_deref(), Some("old"));
+        assert_eq!(desk.read_as(reader, shop, "b"), None);
+    }
+    assert_eq!((desk.version(shop, "a"), desk.version(shop, "b")), (3, 2));
+    let row = &desk.sim.views.config().namespaces[&shop];
+    let [first, last] = [1, 3].map(|release| row.version_at(&key("a"), release).expect("a version"));
+    assert_eq!((first.became, first.held), (last.became, last.held), "the log holds the value once");
+    assert_eq!(row.releases.len(), 3);
+}
+
+#[test]
+fn secret_restored_by_abort_stays_secret_after_removal() {
+    let mut desk = Desk::new();
+    let (shop, ann) = (desk.namespace("shop", Settings::default()), desk.ann);
+    let open = Value::new(ValueKind::Secret, b"hunter2", "", &[]).expect("a secret");
+    let sealed = Put::Set(Arc::new(open.sealed(&vec![7; 40].into())));
+    desk.write(shop, &[Edit { put: sealed, ..set("a", "") }]).expect("written");
+    desk.write_in(shop, &[set("a", "for all to read")], "canary").expect("begun");
+    desk.rollout(ann, shop, RolloutStep::Abort { why: "".into() }).expect("aborted");
+    desk.write(shop, &[Edit { put: Put::Delete, ..set("a", "") }]).expect("taken away");
+    assert!(desk.sim.state.config.is_secret(shop, &key("a")));
+}
+
+#[test]
+fn operator_reverts_release_with_break_glass() {
+    let mut desk = Desk::new();
+    let (ann, bob, cid) = (desk.ann, desk.bob, desk.cid);
+    let reviewers = Some(Reviewers { roles: [].into(), people: [bob].into() });
+    let shop = desk.namespace("shop", Settings { reviewers, ..reviewed() });
+    let change = desk.draft(cid, shop, &[set("a", "bad")]);
+    desk.step(cid, change, ChangeStep::Submit).expect("submitted");
+    desk.approve(bob, change).expect("approved");
+    desk.step(bob, change, ChangeStep::PublishInStages { stages: stages("canary") }).expect("begun");
+    let glass = |desk: &Desk, change| ChangeStep::BreakGlass {
+        shown: Content::of_change(&desk.sim.state, change),
+        confirmed: confirmed("orders fail"),
+    };
+    let cure = desk.draft(cid, shop, &[set("b", "good")]);
+    let step = glass(&desk, cure);
+    assert!(matches!(refusal(desk.step(ann, cure, step)), ConfigRefusal::GoesOut { release: 1, .. }));
+    for (who, step) in [
+        (ann, RolloutStep::Promote { stage: 0 }),
+        (ann, RolloutStep::Finish),
+        (cid, RolloutStep::Abort { why: "".into() }),
+    ] {
+        let no = refusal(desk.rollout(who, shop, step));
+        assert!(matches!(no, ConfigRefusal::NotAReviewer { .. }), "{no}");
+    }
+    desk.rollout(ann, shop, RolloutStep::Pause { why: "errors".into() }).expect("paused");
+    desk.rollout(ann, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
+    let step = glass(&desk, cure);
+    desk.step(ann, cure, step).expect("nothing is in its way");
+    assert_eq!((desk.read(shop, "a"), desk.read(shop, "b").as_deref()), (None, Some("good")));
+}
+
+#[test]
+fn scheduled_change_waits_for_rollout_and_holds_on_abort() {
+    let mut desk = Desk::new();
+    let shop = desk.namespace("shop", Settings::default());
+    let (ann, cid, minute) = (desk.ann, desk.cid, DurationMs::from_secs(60));
+    let later = |desk: &mut Desk, at: &str| {
+        let soon = Some(desk.sim.now.plus(minute));
+        let change = desk.draft(cid, shop, &[set(at, "later")]);
+        desk.step(cid, change, ChangeStep::Submit).expect("submitted");
+        desk.step(cid, change, ChangeStep::Schedule { at: soon }).expect("scheduled");
+        change
+    };
+    let publish = |desk: &mut Desk| -> Vec<&'static str> {
+        let steps = publishing(&desk.sim.state, desk.sim.now);
+        steps.into_iter().flat_map(|step| desk.sim.ok(step.command)).map(|event| event.kind()).collect()
+    };
+    desk.write(shop, &[set("a", "old")]).expect("written");
+    let one = later(&mut desk, "b");
+    desk.write_in(shop, &[set("a", "new")], "canary").expect("begun");
+    desk.sim.wait(minute);
+    assert!(publish(&mut desk).is_empty(), "nobody asks in vain");
+    // It was asked for before the other began to go out.
+    let due = Command::Config(ConfigCommand::Change { change: one, step: ChangeStep::PublishDue });
+    assert!(desk.sim.ok(due).is_empty(), "it is late, and not suspended");
+    desk.rollout(ann, shop, RolloutStep::Finish).expect("finished");
+    assert_eq!(publish(&mut desk), ["change.published"]);
+    let two = later(&mut desk, "c");
+    desk.write_in(shop, &[set("a", "newer")], "canary").expect("begun");
+    desk.sim.wait(minute);
+    let aborted = desk.rollout(ann, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
+    assert_eq!(aborted.iter().map(Event::kind).collect::<Vec<_>>(), ["rollout.aborted", "change.suspended"]);
+    assert!(publish(&mut desk).is_empty());
+    let why = desk.change(two).suspended.clone().expect("a reason");
+    assert!(why.contains("publish the change or schedule it again"), "{why}");
+    desk.step(cid, two, ChangeStep::Publish).expect("nothing else is missing");
+}
+
+#[test]
+fn finds_next_stage_after_any_event_among_many_releases() {
+    let mut desk = Desk::new();
+    let (shop, ann) = (desk.namespace("shop", Settings::default()), desk.ann);
+    for nth in 0..40 {
+        desk.write_in(shop, &[set("a", &nth.to_string())], "canary;50%").expect("begun");
+        if nth % 3 > 0 {
+            desk.rollout(ann, shop, RolloutStep::Promote { stage: 0 }).expect("promoted");
+        }
+        let end = if nth % 4 > 0 { RolloutStep::Finish } else { RolloutStep::Abort { why: "".into() } };
+        desk.rollout(ann, shop, end).expect("ended");
+    }
+    let row = &desk.sim.views.config().namespaces[&shop];
+    let moves =
+        row.outgoing.iter().flat_map(|out| out.moves.iter().map(|(event, _)| *event).chain(out.ended));
+    let moves: BTreeSet<EventId> = moves.collect();
+    for at in 0..=desk.sim.state.head.get() {
+        let next = moves.range(EventId::new(at + 1)..).next().copied();
+        assert_eq!(row.goes_further_after(EventId::new(at)), next, "after {at}");
+    }
+}
+
+#[test]
+fn default_stages_apply_and_are_inherited() {
+    let mut desk = Desk::new();
+    let shop = desk.namespace("shop", Settings::default());
+    let child = desk.namespace("shop/eu", Settings::default());
+    let set_stages = |stages| ConfigCommand::SetStages { namespace: shop, stages, expect: None };
+    desk.says(desk.ann, set_stages(Some(stages("canary:1m")))).expect("set");
+    desk.write(child, &[set("a", "1")]).expect("written");
+    assert_eq!((desk.stage(child), desk.read(child, "a")), (Some(0), None));
+    desk.write_in(shop, &[set("a", "1")], "").expect("at once, as it says itself");
+    assert_eq!((desk.stage(shop), desk.read(shop, "a").as_deref()), (None, Some("1")));
+    desk.says(desk.ann, set_stages(None)).expect("set");
+    let command = ConfigCommand::DeleteNamespace {
+        namespace: child,
+        shown: Content::of_namespace(&desk.sim.state, child),
+        confirmed: Some(confirmed("not needed")),
+    };
+    desk.says(desk.ann, command).expect("deleted while its release goes out");
+    assert!(desk.sim.state.config.staged.is_empty());
+}
+
+struct Watcher {
+    desk: Desk,
+    shop: NamespaceId,
+    fleet: ClientReports,
+}
+
+impl Watcher {
+    fn new(plan: &str) -> Self {
+        let mut desk = Desk::new();
+        let shop = desk.namespace("shop", Settings::default());
+        let fleet = ClientReports { since: desk.sim.now, ..ClientReports::default() };
+        desk.write_in(shop, &[set("a", "new")], plan).expect("begun");
+        Self { desk, shop, fleet }
+    }
+
+    fn says(&mut self, client: &str, trouble: Option<&str>) {
+        self.says_by(Actor::Person(self.desk.ann), client, trouble);
+    }
+
+    fn says_by(&mut self, by: Actor, client: &str, trouble: Option<&str>) {
+        let (at, event) = (self.desk.sim.now, self.desk.sim.state.head);
+        let trouble = trouble.map(str::to_owned);
+        let report = ClientReport { by, since: at, at, event, release: 1, trouble, stays: true };
+        let client: ClientId = client.parse().expect("an id");
+        self.fleet.reports.entry(self.shop).or_default().insert(client, report);
+    }
+
+    /// Time passes, and the planner has its way.
+    fn wait(&mut self, seconds: u64) -> Option<u8> {
+        self.desk.sim.wait(DurationMs::from_secs(seconds));
+        for step in staging(&self.desk.sim.state, &self.fleet, self.desk.sim.now) {
+            self.desk.sim.ok(step.command);
+        }
+        self.desk.stage(self.shop)
+    }
+
+    /// A node with an instance that reads the namespace, and is ready.
+    fn node(&mut self, called: &str) -> (NodeId, InstanceId) {
+        let sim = &mut self.desk.sim;
+        let node = sim.node(called, &[NodeRole::Agent], ByteSize::from_mib(1024));
+        sim.lease_all();
+        let mut manifest = manifest("shop", "1", &[("web", 1, 64)], None);
+        manifest.config.namespaces = vec!["shop".parse().expect("a path")];
+        sim.apply(manifest).expect("applied");
+        for _ in 0..9 {
+            while sim.plan() > 0 {}
+            sim.agents(&mut |_, _| Change::Ready);
+        }
+        let (instance, found) = sim.state.instances_on(node).next().expect("it is placed there");
+        assert!(found.was_ready, "{found:?}");
+        (node, instance)
+    }
+
+    fn paused(&self) -> Option<String> {
+        self.desk.sim.state.config.rollout(self.shop)?.paused.as_ref().map(ToString::to_string)
+    }
+}
+
+#[test]
+fn rollout_advances_when_due_and_healthy() {
+    let mut watcher = Watcher::new("canary:10s;50%:20s;100%");
+    assert_eq!(watcher.wait(9), Some(0));
+    watcher.says("canary", None);
+    assert_eq!(watcher.wait(1), Some(1));
+    assert_eq!(watcher.wait(19), Some(1));
+    // Another server leads since: it has to listen first.
+    watcher.fleet = ClientReports { since: watcher.desk.sim.now, ..ClientReports::default() };
+    assert_eq!(watcher.wait(19), Some(1));
+    assert_eq!(watcher.wait(1), Some(2));
+    assert_eq!(watcher.wait(100_000), Some(2), "without a time somebody has to say so");
+}
+
+#[test]
+fn rollout_pauses_when_unhealthy_and_resumes_on_request() {
+    let mut watcher = Watcher::new("c1,c2,c3,c4,c5,c6,c7,c8,c9,c10,c11:10s;50%:10s");
+    watcher.says("other", Some("has not got it"));
+    (1..=11).for_each(|nth| watcher.says(&format!("c{nth}"), None));
+    watcher.says("c1", Some("slow"));
+    assert_eq!((watcher.wait(1), watcher.paused()), (Some(0), None), "one of eleven is not too many");
+    watcher.says("c2", Some("slow"));
+    assert_eq!(watcher.wait(1), Some(0));
+    let why = watcher.paused().expect("it is paused");
+    assert_eq!(why, "2 of 11 clients that have it are not well, as c1: slow");
+    assert_eq!(watcher.wait(100), Some(0));
+    let (ann, shop) = (watcher.desk.ann, watcher.shop);
+    watcher.desk.rollout(ann, shop, RolloutStep::Resume).expect("goes on");
+    assert_eq!((watcher.wait(11), watcher.paused()), (Some(0), None), "it waits for what is said anew");
+    (1..=11).for_each(|nth| watcher.says(&format!("c{nth}"), None));
+    assert_eq!(watcher.wait(1), Some(1));
+}
+
+#[test]
+fn child_namespace_report_does_not_override_client_health() {
+    let mut watcher = Watcher::new("canary:10s;100%");
+    let child = watcher.desk.namespace("shop/eu", Settings::default());
+    watcher.says("canary", None);
+    assert_eq!(watcher.wait(1), Some(0));
+    let (at, event) = (watcher.desk.sim.now, watcher.desk.sim.state.head);
+    let (by, trouble) = (Actor::Person(watcher.desk.cid), Some("nothing is well".to_owned()));
+    let bad = ClientReport { by, since: at, at, event, release: 0, trouble, stays: true };
+    watcher.fleet.reports.entry(child).or_default().insert("canary".parse().expect("an id"), bad.clone());
+    assert_eq!((watcher.wait(9), watcher.paused()), (Some(1), None));
+    watcher.fleet.reports.remove(&watcher.shop);
+    let lately = ClientReport { at: watcher.desk.sim.now, ..bad };
+    watcher.fleet.reports.entry(child).or_default().insert("canary".parse().expect("an id"), lately);
+    watcher.wait(1);
+    assert!(watcher.paused().is_some(), "nobody else speaks for it any more");
+}
+
+#[test]
+fn node_is_unhealthy_when_consuming_instance_fails() {
+    let mut watcher = Watcher::new("one:10s;100%:10s");
+    let (node, instance) = watcher.node("one");
+    watcher.says_by(Actor::Node(node), "one", None);
+    assert_eq!((watcher.wait(1), watcher.paused()), (Some(0), None));
+    watcher.desk.sim.report(instance, crashed(Reason::Exited));
+    watcher.wait(1);
+    let why = watcher.paused().expect("it is paused");
+    let down = "one: web of shop/prod was ready and is down: exited";
+    assert_eq!(why, format!("1 of 1 clients that have it are not well, as {down}"));
+    // After a manual step, earlier failures do not count against the rollout.
+    watcher.wait(1);
+    let (ann, shop) = (watcher.desk.ann, watcher.shop);
+    watcher.desk.rollout(ann, shop, RolloutStep::Resume).expect("goes on");
+    watcher.says_by(Actor::Node(node), "one", None);
+    assert_eq!((watcher.wait(10), watcher.paused()), (Some(1), None));
+    watcher.desk.sim.report(instance, Change::Ready);
+    watcher.says_by(Actor::Node(node), "one", None);
+    watcher.wait(1);
+    watcher.desk.sim.report(instance, Change::Unready { detail: String::new() });
+    watcher.wait(1);
+    assert!(watcher.paused().is_some_and(|why| why.ends_with("is down: health_lost")));
+}
+
+#[test]
+fn silent_client_is_unhealthy_unless_it_exited() {
+    let mut watcher = Watcher::new("canary:1h;100%");
+    let shop = watcher.shop;
+    let said = |watcher: &mut Watcher, change: fn(&mut ClientReport)| {
+        watcher.fleet.reports.get_mut(&shop).into_iter().flatten().for_each(|(_, said)| change(said));
+    };
+    watcher.says("canary", None);
+    // It died before it could say that it has the release.
+    said(&mut watcher, |said| said.event = EventId::ZERO);
+    assert_eq!((watcher.wait(89), watcher.paused()), (Some(0), None), "a word may be lost");
+    watcher.wait(1);
+    let why = watcher.paused().expect("it is paused");
+    assert_eq!(why, "1 of 1 clients that have it are not well, as canary: it has fallen silent");
+    watcher.wait(1);
+    watcher.desk.rollout(watcher.desk.ann, shop, RolloutStep::Resume).expect("goes on");
+    assert_eq!((watcher.wait(1), watcher.paused()), (Some(0), None), "it goes on without that client");
+    watcher.says("canary", None);
+    said(&mut watcher, |said| said.stays = false);
+    assert_eq!((watcher.wait(300), watcher.paused()), (Some(0), None), "it has ended");
+}
+
+#[test]
+fn client_silent_before_release_is_not_counted_as_failed() {
+    let mut watcher = Watcher::new("one:1m;two:1h;100%");
+    watcher.says("two", None);
+    assert_eq!(watcher.wait(60), Some(1));
+    assert_eq!((watcher.wait(60), watcher.paused()), (Some(1), None), "the release may be the cure");
+    // One that had it in the stage before is missed in this one.
+    let mut watcher = Watcher::new("one:1m;two:1h;100%");
+    watcher.says("one", None);
+    assert_eq!(watcher.wait(60), Some(1));
+    watcher.wait(30);
+    assert!(watcher.paused().is_some_and(|why| why.ends_with("one: it has fallen silent")));
+}
+
+#[test]
+fn instance_down_before_release_is_not_counted_as_failed() {
+    let mut watcher = Watcher::new("one:10s;other:1h;100%");
+    let (node, instance) = watcher.node("one");
+    watcher.desk.sim.report(instance, crashed(Reason::Exited));
+    let (ann, shop) = (watcher.desk.ann, watcher.shop);
+    watcher.desk.sim.wait(DurationMs::from_secs(1));
+    watcher.desk.rollout(ann, shop, RolloutStep::Promote { stage: 0 }).expect("promoted");
+    watcher.desk.sim.wait(DurationMs::from_secs(1));
+    let given_up = Change::Failed { reason: Reason::CommandInvalid, detail: String::new() };
+    watcher.desk.sim.report(instance, given_up);
+    watcher.says_by(Actor::Node(node), "one", None);
+    assert_eq!((watcher.wait(1), watcher.paused()), (Some(1), None));
+}
+
+#[derive(Clone, Debug)]
+enum Act {
+    Write { keys: Vec<(u8, Option<u8>)>, plan: u8, other: bool },
+    Step { step: u8, other: bool },
+}
+
+const PLANS: [&str; 5] = ["", "c1,c2;10%;50%", "30%;60%;100%", "c3", "1%;c4;2%"];
+
+fn act() -> impl Strategy<Value = Act> {
+    let edit = (0..4u8, prop::option::weighted(0.7, any::<u8>()));
+    let keys = prop::collection::vec(edit, 1..4);
+    prop_oneof![
+        2 => (keys, 0..5u8, any::<bool>()).prop_map(|(keys, plan, other)| Act::Write { keys, plan, other }),
+        3 => (0..9u8, any::<bool>()).prop_map(|(step, other)| Act::Step { step, other }),
+    ]
+}
+
+type Values = BTreeMap<String, Option<String>>;
+
+/// What each release of one namespace was, and who has the newest.
+#[derive(Default)]
+struct Told {
+    releases: Vec<Values>,
+    reached: BTreeSet<usize>,
+}
+
+struct Run {
+    desk: Desk,
+    places: [NamespaceId; 2],
+    told: [Told; 2],
+    clients: Vec<String>,
+}
+
+impl Run {
+    fn new() -> Self {
+        let mut desk = Desk::new();
+        let places = ["shop", "other"].map(|path| desk.namespace(path, Settings::default()));
+        let told = places.map(|_| Told { releases: vec![Values::default()], ..Told::default() });
+        Self { desk, places, told, clients: (0..40).map(|nth| format!("c{nth}")).collect() }
+    }
+
+    /// What a namespace itself has, for a reader.
+    fn values(&self, nth: usize, reader: Reader<'_>) -> Values {
+        let seen = self.desk.sim.state.config.seen(self.places[nth], reader);
+        let mut values = Values::new();
+        seen.effective_after(("", None), |key, _, entry| {
+            let text =
+                entry.value().map(|value| String::from_utf8_lossy(value.bytes.as_bytes()).into_owned());
+            values.insert(key.to_string(), text);
+            true
+        });
+        values
+    }
+
+    fn act(&mut self, act: Act) {
+        let nth = match &act {
+            Act::Write { other, .. } | Act::Step { other, .. } => usize::from(*other),
+        };
+        let (ann, before) = (self.desk.ann, self.release(nth));
+        match act {
+            Act::Write { keys, plan, .. } => {
+                let keys: BTreeMap<u8, Option<u8>> = keys.into_iter().collect();
+                let edit = |(at, text): (&u8, &Option<u8>)| {
+                    let edit = set(&format!("k{at}"), &text.unwrap_or(0).to_string());
+                    if text.is_some() { edit } else { Edit { put: Put::Inherit, ..edit } }
+                };
+                let edits: Vec<Edit> = keys.iter().map(edit).collect();
+                // It may be refused: something goes out, or a key was never there.
+                let _ = self.desk.write_in(self.places[nth], &edits, PLANS[usize::from(plan)]);
+            }
+            Act::Step { step, .. } => {
+                let stage = self.desk.stage(self.places[nth]).unwrap_or(0);
+                let step = match step {
+                    0 => RolloutStep::Finish,
+                    1 => RolloutStep::Pause { why: "look".into() },
+                    2 => RolloutStep::Resume,
+                    3 => RolloutStep::Abort { why: "no".into() },
+                    _ => RolloutStep::Promote { stage },
+                };
+                let aborts = matches!(step, RolloutStep::Abort { .. });
+                let older = self.told[nth].releases.iter().rev().nth(1).cloned();
+                if self.desk.rollout(ann, self.places[nth], step).is_ok() && aborts {
+                    assert_eq!(
+                        Some(self.values(nth, Reader::Newest)),
+                        older,
+                        "an abort restores what was there"
+                    );
+                }
+            }
+        }
+        if self.release(nth) > before {
+            let values = self.values(nth, Reader::Newest);
+            self.told[nth].releases.push(values);
+            self.told[nth].reached.clear();
+        }
+        (0..2).for_each(|nth| self.check(nth));
+    }
+
+    fn release(&self, nth: usize) -> u32 {
+        self.desk.sim.state.config.namespaces[&self.places[nth]].release
+    }
+
+    /// Every client reads one whole release and never goes back.
+    fn check(&mut self, nth: usize) {
+        let goes_out = self.desk.sim.state.config.rollout(self.places[nth]).is_some();
+        let [.., newest] = &self.told[nth].releases[..] else { unreachable!("there is one") };
+        let older = self.told[nth].releases.iter().rev().nth(1).filter(|_| goes_out).unwrap_or(newest);
+        assert_eq!(self.values(nth, Reader::Anonymous), *older);
+        let number = self.release(nth);
+        let mut reached = BTreeSet::new();
+        for (at, client) in self.clients.iter().enumerate() {
+            let reader = Reader::Client(client);
+            let (release, _) = self.desk.sim.state.config.seen(self.places[nth], reader).release();
+            let has_it = release == number;
+            assert!(has_it || goes_out && release + 1 == number);
+            assert_eq!(self.values(nth, reader), if has_it { newest.clone() } else { older.clone() });
+            reached.extend(has_it.then_some(at));
+        }
+        assert!(self.told[nth].reached.is_subset(&reached), "who has it keeps it");
+        self.told[nth].reached = reached;
+    }
+
+    /// The books are right, and the log and a snapshot give the same state.
+    fn end(&self) {
+        let state = &self.desk.sim.state;
+        let kept = |id| state.config.rollout(id).map_or(0, |rollout| rollout.bytes);
+        let bytes: u64 = self.places.iter().map(|id| state.config.namespaces[id].bytes + kept(*id)).sum();
+        assert_eq!(state.config.usage[&self.desk.sim.org].bytes, bytes);
+        let (mut again, mut views) = (State::default(), Views::new());
+        for envelope in &self.desk.sim.log {
+            again.apply(envelope);
+            views.apply(envelope);
+        }
+        assert_eq!(again, *state);
+        assert_eq!(views.fingerprint("config"), self.desk.sim.views.fingerprint("config"));
+        let snapshot = postcard::to_allocvec(state).expect("a snapshot");
+        assert_eq!(postcard::from_bytes::<State>(&snapshot).expect("the same"), *state);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
+    #[test]
+    fn release_reads_are_atomic_and_monotonic(
+        acts in prop::collection::vec(act(), 1..40),
+    ) {
+        let mut run = Run::new();
+        acts.into_iter().for_each(|act| run.act(act));
+        run.end();
+    }
+}

@@ -1,0 +1,75 @@
+//! Who may connect to the instances of another environment: those that its releases name, on the nodes where both run.
+
+use crate::sim_cluster::{SimCluster, manifest};
+use holdfast_domain::node_plans;
+use holdfast_types::{ByteSize, EnvId, Generation, manifest::Manifest, plan::NodeRole};
+use std::collections::{BTreeMap, BTreeSet};
+
+fn database(tag: &str, allow_from: &[&str]) -> Manifest {
+    let mut manifest = manifest("db", tag, &[("pg", 1, 64)], None);
+    manifest.network.allow_from =
+        allow_from.iter().map(|text| text.parse().expect("an environment")).collect();
+    manifest
+}
+
+fn handle(sim: &mut SimCluster) -> (Generation, BTreeMap<EnvId, BTreeSet<EnvId>>) {
+    for _ in 0..40 {
+        sim.lease_all();
+        sim.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
+        sim.plan();
+        sim.wait(holdfast_types::DurationMs::from_secs(5));
+    }
+    let plan = node_plans::node_plan(&sim.state, "test", sim.node_named("one")).expect("a plan");
+    (plan.generation, plan.allowed)
+}
+
+#[test]
+fn environment_allows_only_peers_named_by_release() {
+    let mut sim = SimCluster::new();
+    sim.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
+    sim.apply(manifest("shop", "1", &[("web", 1, 64)], None)).expect("applied");
+    sim.apply(manifest("blog", "1", &[("web", 1, 64)], None)).expect("applied");
+    sim.apply(database("1", &["shop/prod", "shop/test", "gone/prod"])).expect("applied");
+    let (before, allowed) = handle(&mut sim);
+    let [shop, blog, db] = ["shop", "blog", "db"].map(|app| sim.env(app, "prod"));
+    assert_eq!(allowed, [(db, [shop].into())].into());
+
+    sim.apply(database("2", &["blog/prod"])).expect("applied");
+    let (after, allowed) = handle(&mut sim);
+    assert_eq!(allowed, [(db, [blog].into())].into());
+    assert!(after > before, "agents take newer plans only");
+}
+
+#[test]
+fn grants_update_without_replacing_instances() {
+    let mut sim = SimCluster::new();
+    sim.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
+    sim.apply(manifest("shop", "1", &[("web", 1, 64)], None)).expect("applied");
+    sim.apply(database("1", &[])).expect("applied");
+    let (mut before, allowed) = handle(&mut sim);
+    assert_eq!(allowed, BTreeMap::new());
+    let [shop, db] = ["shop", "db"].map(|app| sim.env(app, "prod"));
+    let instances = |sim: &SimCluster| sim.state.instances_of(db).map(|(id, _)| id).collect::<Vec<_>>();
+    let running = instances(&sim);
+    for (names, wanted) in [(&["shop/prod"][..], [(db, [shop].into())].into()), (&[], BTreeMap::new())] {
+        sim.apply(database("1", names)).expect("applied");
+        let (after, allowed) = handle(&mut sim);
+        assert_eq!(allowed, wanted);
+        assert!(after > before, "agents take newer plans only");
+        before = after;
+    }
+    assert_eq!(instances(&sim), running);
+}
+
+#[test]
+fn deleting_environment_revokes_grants_in_new_plan() {
+    let mut sim = SimCluster::new();
+    let node = sim.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
+    sim.apply(manifest("shop", "1", &[("web", 1, 64)], None)).expect("applied");
+    sim.apply(database("1", &["shop/prod"])).expect("applied");
+    let (before, allowed) = handle(&mut sim);
+    sim.delete_env(sim.env("db", "prod")).expect("deleted");
+    let plan = node_plans::node_plan(&sim.state, "test", node).expect("a plan");
+    assert_eq!((allowed.len(), plan.allowed.len()), (1, 0));
+    assert!(plan.generation > before, "agents take newer plans only");
+}

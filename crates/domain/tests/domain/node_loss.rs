@@ -1,0 +1,286 @@
+//! The loss of nodes: leases, suspicion, unique processes, and the limits of moves.
+
+use crate::sim_cluster::{SimCluster, decision, manifest, name};
+use holdfast_domain::{
+    Alert, Command, Content, DeployCommand, Event, InstanceCommand, NodeCommand, NodeHealth,
+    PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, node_plans, plan,
+    state::InstanceState,
+};
+use holdfast_types::{
+    ByteSize, DurationMs, InstanceId, NodeId,
+    manifest::Manifest,
+    plan::{Change, NodeRole},
+};
+
+/// One of each, for the tests of their stored form.
+pub fn events() -> Vec<Event> {
+    let (alert, confirmed) = (Alert::Suspicion, SimCluster::new().confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]));
+    let all = [
+        SchedulerEvent::LossConfirmed { node: NodeId::from_u128(9), confirmed },
+        SchedulerEvent::AlertRaised { alert, text: "2 of 3".into() },
+        SchedulerEvent::AlertCleared { alert },
+    ];
+    all.map(Event::Scheduler).into()
+}
+
+/// Hosts with an agent and an edge each, and this app.
+fn hosts<const N: usize>(names: [&str; N], mib: u64, app: Manifest) -> (SimCluster, [NodeId; N]) {
+    let mut sim = SimCluster::new();
+    let nodes = names.map(|text| sim.node(text, &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(mib)));
+    sim.apply(app).expect("accepted");
+    seconds(&mut sim, 10);
+    (sim, nodes)
+}
+
+fn web(replicas: u32) -> Manifest {
+    manifest("shop", "1", &[("web", replicas, 64)], Some("shop.example"))
+}
+
+fn unique(tag: &str) -> Manifest {
+    let mut app = manifest("shop", tag, &[("web", 1, 64)], Some("shop.example"));
+    app.processes.values_mut().for_each(|process| process.unique = true);
+    app
+}
+
+fn seconds(sim: &mut SimCluster, count: u32) {
+    for _ in 0..count {
+        sim.wait(DurationMs::from_secs(1));
+        sim.lease_all();
+        sim.agents(&mut |_, _| Change::Ready);
+        let alerts = plan::alerts(&sim.state, &sim.observed, sim.now);
+        alerts.into_iter().for_each(|step| drop(sim.step(step)));
+        sim.plan();
+    }
+}
+
+fn power(sim: &mut SimCluster, node: NodeId, up: bool) {
+    sim.machines.get_mut(&node).expect("known").up = up;
+}
+
+/// The nodes of the backends in the plan of edges.
+fn routed(sim: &SimCluster) -> Vec<NodeId> {
+    let routes = node_plans::edge_plan(&sim.state, "test").routes;
+    let backends = routes.values().flat_map(|route| &route.backends);
+    backends.map(|backend| sim.state.instances[&backend.instance].node).collect()
+}
+
+fn placed(sim: &SimCluster) -> usize {
+    sim.log.iter().filter(|found| matches!(found.event, Event::InstanceAllocated { .. })).count()
+}
+
+fn raised(sim: &SimCluster) -> Vec<Alert> {
+    sim.state.scheduler.alerts.keys().copied().collect()
+}
+
+fn explained(sim: &SimCluster) -> String {
+    format!("{:?}", plan::explain(&sim.state, sim.env("shop", "prod"), &sim.observed, sim.now))
+}
+
+fn confirm(sim: &mut SimCluster, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
+    let (shown, confirmed) = (Content::of_removal(&sim.state, node), sim.confirmed(acknowledged));
+    sim.submit(Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed }))
+}
+
+fn only(sim: &SimCluster) -> (InstanceId, NodeId) {
+    let live = sim.state.instances.iter().filter(|(_, found)| found.is_live());
+    let live: Vec<_> = live.map(|(id, found)| (*id, found.node)).collect();
+    assert_eq!(live.len(), 1, "{live:?}");
+    live[0]
+}
+
+#[test]
+fn lost_host_is_routed_until_lease_expires_then_replaced() {
+    let (mut sim, [a, b]) = hosts(["a", "b"], 512, web(2));
+    power(&mut sim, a, false);
+    seconds(&mut sim, 9);
+    assert_eq!(placed(&sim), 2);
+    let end = sim.now.plus(DurationMs::from_secs(1));
+    assert_eq!(plan::next_expiry(&sim.state, &sim.observed, sim.now), Some(end));
+    seconds(&mut sim, 1);
+    assert_eq!(placed(&sim), 3);
+    assert!(routed(&sim).contains(&a), "it may only be cut off from the control plane");
+    assert!(explained(&sim).contains("Problem, subject: \"node a\""), "{}", explained(&sim));
+    seconds(&mut sim, 4);
+    assert_eq!(routed(&sim), [b, b], "its edge is not waited for");
+    seconds(&mut sim, 4);
+    let explanation = explained(&sim);
+    assert!(
+        explanation.contains("node a") && !explanation.contains("Problem"),
+        "it has converged without the node: {explanation}"
+    );
+    power(&mut sim, a, true);
+    for _ in 0..5 {
+        seconds(&mut sim, 1);
+        assert_eq!(routed(&sim), [b, b]);
+    }
+    assert_eq!((sim.state.instances_on(a).count(), raised(&sim)), (0, vec![]));
+}
+
+#[test]
+fn instance_without_alternative_node_is_not_restarted() {
+    let (mut sim, [a, _]) = hosts(["a", "b"], 64, web(2));
+    let before = routed(&sim);
+    power(&mut sim, a, false);
+    seconds(&mut sim, 100);
+    assert_eq!(routed(&sim), before);
+    assert!(explained(&sim).contains("1 on offline nodes"), "{}", explained(&sim));
+    power(&mut sim, a, true);
+    seconds(&mut sim, 5);
+    assert_eq!((routed(&sim), placed(&sim)), (before, 2));
+}
+
+#[test]
+fn new_or_paused_leader_gives_nodes_grace_period() {
+    let (mut sim, [a, ..]) = hosts(["a", "b", "c"], 512, web(3));
+    power(&mut sim, a, false);
+    (sim.observed.since, sim.observed.nodes) = (sim.now, Default::default());
+    seconds(&mut sim, 19);
+    sim.observed.resumed = sim.now;
+    seconds(&mut sim, 9);
+    assert_eq!(sim.state.nodes[&a].health, NodeHealth::Reachable);
+    seconds(&mut sim, 1);
+    assert_eq!(sim.state.nodes[&a].health, NodeHealth::Offline);
+}
+
+#[test]
+fn new_node_is_not_offline_before_first_lease() {
+    let (mut sim, _) = hosts(["a"], 512, web(1));
+    seconds(&mut sim, 60);
+    let new = sim.node("new", &[NodeRole::Agent], ByteSize::from_mib(64));
+    sim.observed.nodes.remove(&new);
+    power(&mut sim, new, false);
+    seconds(&mut sim, 19);
+    assert_eq!(sim.state.nodes[&new].health, NodeHealth::Reachable);
+    seconds(&mut sim, 1);
+    assert_eq!(sim.state.nodes[&new].health, NodeHealth::Offline);
+}
+
+#[test]
+fn brief_staggered_host_outages_move_nothing() {
+    let (mut sim, [a, b, _]) = hosts(["a", "b", "c"], 512, web(3));
+    power(&mut sim, a, false);
+    seconds(&mut sim, 3);
+    power(&mut sim, b, false);
+    seconds(&mut sim, 60);
+    assert_eq!(raised(&sim), [Alert::Suspicion]);
+    assert!(explained(&sim).contains("2 of 3 nodes are silent at once"));
+    power(&mut sim, a, true);
+    seconds(&mut sim, 8);
+    power(&mut sim, b, true);
+    seconds(&mut sim, 30);
+    assert_eq!((placed(&sim), raised(&sim)), (3, vec![]));
+}
+
+#[test]
+fn a_suspicion_ends_when_the_loss_is_confirmed() {
+    let (mut sim, [a, b, c]) = hosts(["a", "b", "c"], 512, web(3));
+    assert!(confirm(&mut sim, a, &[PARTIAL_VIEW_REMOVES_NOTHING]).is_err(), "it is not offline");
+    [a, b].into_iter().for_each(|node| power(&mut sim, node, false));
+    seconds(&mut sim, 30);
+    assert!(confirm(&mut sim, a, &[]).is_err(), "nothing is acknowledged");
+    confirm(&mut sim, a, &[PARTIAL_VIEW_REMOVES_NOTHING]).expect("it is offline");
+    seconds(&mut sim, 1);
+    assert_eq!(placed(&sim), 4, "the confirmed one at once");
+    seconds(&mut sim, 20);
+    assert_eq!((routed(&sim), raised(&sim)), (vec![c, c, c], vec![]));
+    power(&mut sim, a, true);
+    seconds(&mut sim, 1);
+    assert!(!sim.state.scheduler.is_lost(a), "the confirmation is of one loss");
+}
+
+/// The world checks `unique_runs_once` at every placement.
+#[test]
+fn unique_process_stops_first_in_deploys_and_drains() {
+    let (mut sim, _) = hosts(["a", "b"], 512, unique("1"));
+    let env = sim.env("shop", "prod");
+    sim.apply(unique("2")).expect("accepted");
+    seconds(&mut sim, 15);
+    assert_eq!(plan::serves(&sim.state, env), "release 2 still serves");
+    let (_, node) = only(&sim);
+    sim.ok(Command::Node(NodeCommand::Drain { node }));
+    seconds(&mut sim, 15);
+    assert_eq!((routed(&sim).len(), placed(&sim)), (1, 3));
+    let (_, node) = only(&sim);
+    let (process, deploy) = (name("web"), sim.state.envs[&env].target().expect("it serves"));
+    let more = DeployCommand::Scale { env, process: process.clone(), replicas: 2 };
+    let late = InstanceCommand::Allocate { env, process, deploy, node };
+    for command in [Command::Deploy(more), Command::Instance(late)] {
+        assert!(decision(&sim, &command).expect_err("one is there").to_string().contains("unique"));
+    }
+}
+
+#[test]
+fn unique_process_moves_only_after_confirmed_host_loss() {
+    let (mut sim, _) = hosts(["a", "b"], 512, unique("1"));
+    let (first, node) = only(&sim);
+    power(&mut sim, node, false);
+    seconds(&mut sim, 300);
+    assert_eq!((placed(&sim), sim.state.instances[&first].state), (1, InstanceState::Ready));
+    let command = format!("holdfast nodes confirm-lost {}", sim.state.nodes[&node].name);
+    assert!(explained(&sim).contains(&command), "{}", explained(&sim));
+    confirm(&mut sim, node, &[PARTIAL_VIEW_REMOVES_NOTHING]).expect("it is offline");
+    seconds(&mut sim, 8);
+    assert_ne!(only(&sim).1, node);
+    assert_eq!(routed(&sim).len(), 1);
+}
+
+/// Cuts off the host of an instance until it is replaced; returns how many seconds that took.
+fn flap(sim: &mut SimCluster) -> u32 {
+    let (node, before) = (routed(sim)[0], placed(sim));
+    power(sim, node, false);
+    let took = (1..=400).find(|_| {
+        seconds(sim, 1);
+        placed(sim) > before
+    });
+    seconds(sim, 5);
+    power(sim, node, true);
+    seconds(sim, 3);
+    took.unwrap_or(u32::MAX)
+}
+
+#[test]
+fn rescheduling_backs_off_on_repeated_host_failures() {
+    let (mut sim, _) = hosts(["a", "b"], 512, web(1));
+    let waits: Vec<u32> = (0..6).map(|_| flap(&mut sim)).collect();
+    assert_eq!(waits, [10, 10, 10, 12, 32, 72]);
+    sim.wait(holdfast_domain::MOVE_WINDOW);
+    seconds(&mut sim, 1);
+    assert_eq!([flap(&mut sim), flap(&mut sim)], [10, 10]);
+}
+
+#[test]
+fn hourly_move_limit_stops_moves_and_alerts() {
+    let (mut sim, _) = hosts(["a", "b"], 8192, web(60));
+    while raised(&sim).is_empty() {
+        assert!(flap(&mut sim) < 100 && placed(&sim) < 300, "{}", placed(&sim));
+    }
+    assert_eq!(raised(&sim), [Alert::MoveLimit]);
+    assert_eq!(flap(&mut sim), u32::MAX);
+    sim.wait(holdfast_domain::MOVE_WINDOW);
+    seconds(&mut sim, 1);
+    assert_eq!((flap(&mut sim), raised(&sim)), (10, vec![]));
+}
+
+#[test]
+fn edge_on_new_host_gets_startup_grace_period() {
+    let (mut sim, _) = hosts(["a", "b"], 512, web(2));
+    seconds(&mut sim, 60);
+    let new = sim.node("c", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(512));
+    sim.machines.get_mut(&new).expect("known").roles.remove(&NodeRole::Edge);
+    sim.observed.nodes.get_mut(&new).expect("heard").edge = None;
+    seconds(&mut sim, 29);
+    assert_eq!(raised(&sim), []);
+    seconds(&mut sim, 2);
+    assert_eq!(raised(&sim), [Alert::EdgeDown]);
+}
+
+#[test]
+fn unresponsive_edge_on_live_host_raises_alert() {
+    let (mut sim, [a, _]) = hosts(["a", "b"], 512, web(2));
+    sim.machines.get_mut(&a).expect("known").roles.remove(&NodeRole::Edge);
+    seconds(&mut sim, 30);
+    assert_eq!(raised(&sim), [Alert::EdgeDown]);
+    sim.machines.get_mut(&a).expect("known").roles.insert(NodeRole::Edge);
+    seconds(&mut sim, 1);
+    assert_eq!(raised(&sim), []);
+}

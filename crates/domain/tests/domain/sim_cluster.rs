@@ -1,0 +1,626 @@
+//! A world without a clock: a log in memory, nodes whose agents do what their plan says, edges that
+//! take plans over sooner or later. Every event is checked against the invariants as it is applied.
+
+use holdfast_domain::{
+    Actor, AppCommand, ClusterCommand, Command, Confirmation, Confirmed, Content, Context, Decision,
+    DeployCommand, Envelope, Event, Handled, InstanceCommand, NewToken, NodeCommand, NodeHealth, Ports,
+    Rejection, State, handle, node_plans,
+    plan::{self, NodeStatus, Observed, RoleStatus, Step},
+    state::{DeployState, Instance, InstanceState, Node, Route},
+    view::Views,
+};
+use holdfast_types::{
+    AppId, ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name,
+    NodeId, OrgId, RequestId, RouteId, Timestamp,
+    manifest::{
+        self, DeployPolicy, Image, Manifest, Port, Process, ProxyProtocol, RouteMode, SCHEMA, Strategy,
+    },
+    plan::{Capacity, Change, Desired, NodeRole, PinnedImage, Reason, Transition},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub fn name(text: &str) -> Name {
+    text.parse().expect("a name")
+}
+
+/// A machine: what its agent knows and its edge has taken over.
+#[derive(Clone, Debug)]
+pub struct Machine {
+    pub roles: BTreeSet<NodeRole>,
+    pub up: bool,
+    /// Passes until the edge takes the newest plan over.
+    pub lag: u32,
+    pub generation: Generation,
+    reports: BTreeMap<InstanceId, (u64, Life)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Life {
+    Fresh,
+    Preparing,
+    /// Prepared, and not yet the writer of its volumes.
+    Queued,
+    Booting,
+    Ready,
+    Failed,
+    Stopped,
+}
+
+#[derive(Clone)]
+pub struct SimCluster {
+    pub state: State,
+    pub log: Vec<Envelope>,
+    pub views: Views,
+    pub observed: Observed,
+    pub now: Timestamp,
+    pub machines: BTreeMap<NodeId, Machine>,
+    pub org: OrgId,
+    /// By which state the next who ask are let in; by the present one if none.
+    pub judged: Option<EventId>,
+    dice: u128,
+}
+
+const START: u64 = 1_800_000_000_000;
+
+impl SimCluster {
+    pub fn new() -> Self {
+        let now = Timestamp::from_ms(START);
+        let mut sim = Self {
+            state: State::default(),
+            log: Vec::new(),
+            views: Views::new(),
+            observed: Observed { since: now, ..Observed::default() },
+            now,
+            machines: BTreeMap::new(),
+            org: OrgId::from_u128(0),
+            judged: None,
+            dice: 7,
+        };
+        let owner = NewToken { name: name("first"), hash: [1; 32], expires: None };
+        sim.ok(Command::Cluster(ClusterCommand::Bootstrap {
+            cluster: "holdfast-test".into(),
+            org: name("acme"),
+            owner,
+        }));
+        sim.org = *sim.state.org_names.get("acme".parse::<Name>().as_ref().expect("a name")).expect("made");
+        sim
+    }
+
+    fn roll(&mut self) -> u128 {
+        // An odd step of full period: every id differs, every run is the same.
+        self.dice = self
+            .dice
+            .wrapping_mul(0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645)
+            .wrapping_add(0x5851_F42D_4C95_7F2D);
+        self.dice >> 17
+    }
+
+    pub fn submit_as(
+        &mut self,
+        actor: Actor,
+        command: &Command,
+        request: Option<(RequestId, [u8; 32])>,
+        cause: Option<EventId>,
+    ) -> Handled {
+        let random = self.roll();
+        let context = Context { now: self.now, actor, judged: self.judged, request, cause, random };
+        let settled = handle(&self.state, command, &context);
+        if let Handled::Decided { events, .. } = &settled {
+            for event in events {
+                self.write(event.clone(), actor, request.map(|(id, _)| id), cause);
+            }
+        }
+        settled
+    }
+
+    fn write(&mut self, event: Event, actor: Actor, request: Option<RequestId>, cause: Option<EventId>) {
+        let sequence = self.state.next_sequence(event.subject());
+        let id = self.state.head.next();
+        let envelope =
+            Envelope { id, epoch: Epoch::new(1), at: self.now, actor, request, cause, sequence, event };
+        let before = self.state.clone();
+        self.state.apply(&envelope);
+        self.views.apply(&envelope);
+        self.check(&before, &envelope);
+        self.log.push(envelope);
+    }
+
+    pub fn submit(&mut self, command: Command) -> Result<Vec<Event>, Rejection> {
+        match self.submit_as(Actor::System, &command, None, None) {
+            Handled::Decided { events, outcome } => outcome.map(|_| events),
+            Handled::Rejected(rejection) => Err(rejection),
+            Handled::Repeated(_) => unreachable!("no request was given"),
+        }
+    }
+
+    pub fn ok(&mut self, command: Command) -> Vec<Event> {
+        let text = format!("{command:?}");
+        self.submit(command).unwrap_or_else(|rejection| panic!("{text}: {rejection}"))
+    }
+
+    pub fn node(&mut self, text: &str, roles: &[NodeRole], memory: ByteSize) -> NodeId {
+        let random = self.roll().to_be_bytes();
+        let (mut hash, mut credential) = ([2; 32], [3; 32]);
+        hash[..16].copy_from_slice(&random);
+        credential[..16].copy_from_slice(&random);
+        let events = self.ok(Command::Node(NodeCommand::CreateJoin {
+            token: NewToken { name: name(text), hash, expires: None },
+        }));
+        let Event::TokenCreated { token: join, .. } = events[0] else { panic!("a token") };
+        let roles: BTreeSet<NodeRole> = roles.iter().copied().collect();
+        let capacity = Capacity { memory, cpu: MilliCpu::new(4000) };
+        let (named, held) = (name(text), roles.clone());
+        let events = self.ok(Command::Node(NodeCommand::Enrol {
+            addressing: Default::default(),
+            join,
+            name: named,
+            roles: held,
+            capacity,
+            labels: Default::default(),
+            credential,
+        }));
+        let Event::NodeEnrolled { node, .. } = events[0] else { panic!("a node") };
+        let generation = Generation::ZERO;
+        self.machines.insert(node, Machine { roles, up: true, lag: 0, generation, reports: BTreeMap::new() });
+        self.lease(node);
+        node
+    }
+
+    pub fn node_named(&self, text: &str) -> NodeId {
+        *self.state.node_names.get(&name(text)).unwrap_or_else(|| panic!("no node {text}"))
+    }
+
+    /// The node renews its leases.
+    pub fn lease(&mut self, id: NodeId) {
+        let machine = &self.machines[&id];
+        let ports =
+            holdfast_types::plan::Listening { http: Some(Default::default()), ..Default::default() }.into();
+        let seen =
+            RoleStatus { last: self.now, generation: machine.generation, ports, ..RoleStatus::default() };
+        let has = |role| machine.roles.contains(&role).then(|| seen.clone());
+        let seen = NodeStatus { agent: has(NodeRole::Agent), edge: has(NodeRole::Edge), apart: None };
+        self.observed.nodes.insert(id, seen);
+    }
+
+    /// Every node that is up renews, and edges that have nothing to wait for take the plan over.
+    pub fn lease_all(&mut self) {
+        for id in self.machines.keys().copied().collect::<Vec<_>>() {
+            let newest = self.state.edge_generation;
+            let machine = self.machines.get_mut(&id).expect("listed");
+            if !machine.up {
+                continue;
+            }
+            match machine.lag {
+                0 => machine.generation = newest,
+                _ => machine.lag -= 1,
+            }
+            self.lease(id);
+        }
+    }
+
+    /// Each agent brings each of its instances one step on, as `fate` says for those that boot.
+    pub fn agents(&mut self, fate: &mut impl FnMut(&State, InstanceId) -> Change) {
+        for id in self.machines.keys().copied().collect::<Vec<_>>() {
+            if !self.machines[&id].up {
+                continue;
+            }
+            let Some(plan) = node_plans::node_plan(&self.state, "test", id) else { continue };
+            let mut transitions = Vec::new();
+            for (instance, wanted) in &plan.instances {
+                let restarts = self.state.instances[instance].restarts;
+                let machine = self.machines.get_mut(&id).expect("listed");
+                let (sequence, life) = machine.reports.entry(*instance).or_insert((0, Life::Fresh));
+                let waits = wanted.desired == Desired::Running
+                    && wanted
+                        .spec
+                        .volumes
+                        .iter()
+                        .any(|it| plan.volumes[&it.volume].writer != Some(*instance));
+                let queued = Change::Waiting { reason: Reason::VolumeInUse, detail: String::new() };
+                let step = match *life {
+                    Life::Preparing if waits => Some((queued, Life::Queued)),
+                    Life::Queued if waits => None,
+                    life => next(life, wanted.desired, restarts, || fate(&self.state, *instance)),
+                };
+                let Some((change, next)) = step else { continue };
+                *sequence += 1;
+                *life = next;
+                let (sequence, at) = (*sequence, self.now);
+                transitions.push(Transition { instance: *instance, sequence, at, change });
+            }
+            if !transitions.is_empty() {
+                self.ok(Command::Instance(InstanceCommand::Report { node: id, transitions }));
+            }
+        }
+    }
+
+    /// A report of one instance by hand.
+    pub fn report(&mut self, instance: InstanceId, change: Change) -> Vec<Event> {
+        let node = self.state.instances[&instance].node;
+        let sequence = self.state.instances[&instance].report + 1;
+        let life = match change {
+            Change::Preparing => Life::Preparing,
+            Change::Ready => Life::Ready,
+            Change::Failed { .. } => Life::Failed,
+            Change::Stopped | Change::Collected => Life::Stopped,
+            _ => Life::Booting,
+        };
+        let machine = self.machines.get_mut(&node).expect("a node of this world");
+        machine.reports.insert(instance, (sequence, life));
+        let at = self.now;
+        self.ok(Command::Instance(InstanceCommand::Report {
+            node,
+            transitions: vec![Transition { instance, sequence, at, change }],
+        }))
+    }
+
+    /// Decides a step. In a world where nothing else happens meanwhile each must be accepted.
+    pub fn step(&mut self, step: Step) -> Vec<Event> {
+        let Step { command, cause, why } = step;
+        match self.submit_as(Actor::System, &command, None, Some(cause)) {
+            Handled::Decided { events, outcome: Ok(_) } => {
+                assert!(!events.is_empty(), "a step must change something: {command:?} ({why})");
+                events
+            }
+            other => panic!("{command:?} ({why}) was not accepted: {other:?}"),
+        }
+    }
+
+    /// One pass of every planner; how many steps they took.
+    pub fn plan(&mut self) -> usize {
+        let mut taken = 0;
+        let mut run = |sim: &mut Self, steps: Vec<Step>| {
+            assert!(steps.len() <= holdfast_domain::PLAN_STEPS, "a pass is bounded");
+            taken += steps.len();
+            steps.into_iter().for_each(|step| drop(sim.step(step)));
+        };
+        let steps = plan::liveness(&self.state, &self.observed, self.now);
+        run(self, steps);
+        for env in self.state.envs.keys().copied().collect::<Vec<_>>() {
+            let steps = plan::rollout(&self.state, env, &self.observed, self.now);
+            run(self, steps);
+        }
+        taken
+    }
+
+    /// What a confirmation is, where it does not matter whose.
+    pub fn confirmed(&self, acknowledged: &[&str]) -> Confirmed {
+        Confirmed {
+            actor: Actor::System,
+            kind: Confirmation::Person,
+            acknowledged: acknowledged.iter().map(|text| (*text).to_owned()).collect(),
+            reason: String::new(),
+            at: self.now,
+        }
+    }
+
+    /// Deletes an environment as it is, confirmed.
+    pub fn delete_env(&mut self, env: EnvId) -> Result<Vec<Event>, Rejection> {
+        let (shown, confirmed) = (Content::of_env(&self.state, env), Some(self.confirmed(&[])));
+        self.submit(Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed }))
+    }
+
+    /// Deletes an app as it is, confirmed.
+    pub fn delete_app(&mut self, app: AppId) -> Result<Vec<Event>, Rejection> {
+        let (shown, confirmed) = (Content::of_app(&self.state, app), Some(self.confirmed(&[])));
+        self.submit(Command::App(AppCommand::Delete { app, shown, confirmed }))
+    }
+
+    /// Disables a node as it is.
+    pub fn disable(&mut self, node: NodeId) -> Result<Vec<Event>, Rejection> {
+        let (shown, confirmed) = (Content::of_node(&self.state, node), self.confirmed(&[]));
+        self.submit(Command::Node(NodeCommand::Disable { node, shown, confirmed }))
+    }
+
+    /// Removes a node as it is; its machine is none of this world any more.
+    pub fn remove(&mut self, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
+        let (shown, confirmed) = (Content::of_removal(&self.state, node), self.confirmed(acknowledged));
+        let events = self.submit(Command::Node(NodeCommand::Remove { node, shown, confirmed }))?;
+        self.machines.remove(&node);
+        self.observed.nodes.remove(&node);
+        Ok(events)
+    }
+
+    pub fn wait(&mut self, span: DurationMs) {
+        self.now = self.now.plus(span);
+    }
+
+    pub fn env(&self, app: &str, env: &str) -> EnvId {
+        let app = self.state.app_names[&(self.org, name(app))];
+        self.state.env_names[&(app, name(env))]
+    }
+
+    pub fn apply(&mut self, manifest: Manifest) -> Result<Vec<Event>, Rejection> {
+        let (org, image) = (self.org, image(&manifest.image.reference));
+        self.submit(Command::Deploy(DeployCommand::Apply {
+            org,
+            env: name("prod"),
+            manifest: Box::new(manifest),
+            image,
+            ports: Ports::known(&self.state, &self.observed),
+        }))
+    }
+
+    /// How many edges are to route, and how many of them are not known to be offline.
+    fn edges(&self, state: &State) -> (usize, usize) {
+        let active = |node: &&Node| {
+            node.roles.contains(&NodeRole::Edge) && node.state == holdfast_domain::state::NodeState::Active
+        };
+        let heard = |id: &NodeId| {
+            let seen = self.observed.nodes.get(id).and_then(|seen| seen.edge.as_ref());
+            self.now < self.observed.expiry(seen)
+        };
+        let all =
+            state.nodes.iter().filter(|(id, node)| active(&node.as_ref()) && !state.scheduler.is_lost(**id));
+        let live = all.clone().filter(|(id, node)| node.health == NodeHealth::Reachable && heard(id));
+        (all.count(), live.count())
+    }
+
+    /// Most edges are offline: what they serve cannot be told.
+    pub fn edges_are_dark(&self, state: &State) -> bool {
+        let (all, live) = self.edges(state);
+        live * 2 < all
+    }
+
+    /// Ready, and every edge that is not known to be offline has the plan that says so: of a process,
+    /// or where a route is given, of those that it leads to.
+    fn available(&self, state: &State, env: EnvId, process: &Name, route: Option<RouteId>) -> usize {
+        let dark = self.edges_are_dark(state);
+        let plan = route.map(|_| node_plans::edge_plan(state, "test"));
+        let backends = plan.as_ref().zip(route).and_then(|(plan, route)| plan.routes.get(&route));
+        let reached = |id: InstanceId| {
+            let found = backends.map(|route| route.backends.iter().any(|backend| backend.instance == id));
+            route.is_none() || found.unwrap_or(false)
+        };
+        // If all edges are silent, they are assumed to serve the ready instances.
+        let knows = |generation: Generation| {
+            dark || state.nodes.iter().all(|(id, node)| {
+                let seen = self.observed.nodes.get(id).and_then(|seen| seen.edge.as_ref());
+                !node.roles.contains(&NodeRole::Edge)
+                    || node.health == NodeHealth::Offline
+                    || seen.is_some_and(|seen| seen.generation >= generation)
+                    || seen.is_none_or(|seen| self.now >= self.observed.expiry(Some(seen)))
+            })
+        };
+        state
+            .instances_of(env)
+            .filter(|(id, found)| {
+                found.process == *process
+                    && found.state == InstanceState::Ready
+                    && knows(found.routed)
+                    && reached(*id)
+            })
+            .count()
+    }
+
+    fn check(&self, before: &State, envelope: &Envelope) {
+        for (id, node) in &self.state.nodes {
+            let held = self.state.instances_on(*id).filter(|(_, instance)| instance.holds_memory());
+            let sum: u64 = held.map(|(id, _)| self.state.memory_of(id).bytes()).sum();
+            assert_eq!(sum, node.used.bytes(), "what {} holds is what was placed", node.name);
+            assert!(sum <= node.capacity.memory.bytes(), "memory_is_never_oversubscribed on {}", node.name);
+        }
+        match envelope.event {
+            // An instance with volumes stops before its successor starts.
+            Event::InstanceDraining { instance }
+                if before.replica_of(instance).is_none()
+                    && !before.predecessors.values().any(|it| it.awaited.contains(&instance)) =>
+            {
+                self.check_stays_up(before, instance);
+                self.check_is_proven(before, instance);
+            }
+            Event::InstanceAllocated { instance, .. } => {
+                self.check_runs_alone(before, instance);
+                self.check_is_unique(before, instance);
+            }
+            Event::InstanceReleased { instance, .. } => {
+                let unused = !before.instances[&instance].was_ready;
+                assert!(unused || !self.edges_are_dark(before), "edges may still send to {instance}");
+            }
+            _ => {}
+        }
+        if before.edge_generation != self.state.edge_generation {
+            self.check_speech();
+        }
+    }
+
+    /// Every backend is spoken to as its own release declared it.
+    fn check_speech(&self) {
+        for (id, route) in node_plans::edge_plan(&self.state, "test").routes {
+            for backend in route.backends {
+                let instance = &self.state.instances[&backend.instance];
+                let own = &self.state.releases[&instance.release].manifest;
+                let declared = own
+                    .routes
+                    .iter()
+                    .find(|own| own.host == route.matches.host() && own.process == instance.process);
+                let Some(declared) = declared else { continue };
+                let ports = &own.processes[&instance.process].ports;
+                let port = ports.iter().find(|port| port.name == declared.port).expect("a sound manifest");
+                assert_eq!(backend.address.port(), port.port, "{id}");
+                let proxy_protocol = backend.proxy_protocol.unwrap_or(route.proxy_protocol);
+                assert_eq!(proxy_protocol, declared.proxy_protocol, "{id}");
+            }
+        }
+    }
+
+    /// Nothing that serves makes way for a deploy before one of its instances is stable, but what is more than before.
+    fn check_is_proven(&self, before: &State, id: InstanceId) {
+        let instance = &before.instances[&id];
+        let Some(env) = before.envs.get(&instance.env) else { return };
+        let Some((rolling, deploy)) = env.rolling.and_then(|id| Some((id, before.deploys.get(&id)?))) else {
+            return;
+        };
+        let is_replaced = instance.state == InstanceState::Ready && !before.is_as_of(instance, rolling);
+        let declared = before.releases[&deploy.release].manifest.processes.get(&instance.process);
+        let is_unique = before.is_unique(instance) || declared.is_some_and(|process| process.unique);
+        let is_free = before.is_evicted(instance) || is_unique || before.strategy(env) == Strategy::Recreate;
+        if !is_replaced || is_free || deploy.state == DeployState::Cutover {
+            return;
+        }
+        let wanted = before.wanted(env).get(&instance.process).copied().unwrap_or(0);
+        let stable = |found: &Instance| {
+            let settling = before.releases[&found.release].settling(&found.process);
+            before.is_as_of(found, rolling) && self.now >= found.since.plus(settling)
+        };
+        let is_ready =
+            |found: &&Instance| found.process == instance.process && found.state == InstanceState::Ready;
+        let ready = before.instances_of(instance.env).map(|(_, found)| found.as_ref());
+        let ready: Vec<&Instance> = ready.filter(is_ready).collect();
+        let left = ready.len() as u32 - 1;
+        let served = env.serving.and_then(|_| env.scale.get(&instance.process).copied()).unwrap_or(0);
+        assert!(
+            wanted == 0 || left >= wanted.max(served) || ready.into_iter().any(stable),
+            "{} makes way for what is not stable: {left} left of {served}",
+            instance.process
+        );
+    }
+
+    /// `unique_runs_once`
+    fn check_is_unique(&self, before: &State, id: InstanceId) {
+        let new = &self.state.instances[&id];
+        for (other, found) in before.instances_of(new.env).filter(|(_, found)| found.process == new.process) {
+            let is_off = before.scheduler.is_lost(found.node) || before.is_fenced_off(other);
+            let is_awaited = before.predecessors.get(&id).is_some_and(|it| it.awaited.contains(&other));
+            let is_gone = !found.holds_memory() || is_off || is_awaited;
+            assert!(is_gone || !(before.is_unique(found) || before.is_unique(new)), "{other} beside {id}");
+        }
+    }
+
+    /// What is recreated meets nothing that it replaces.
+    fn check_runs_alone(&self, before: &State, id: InstanceId) {
+        let instance = &self.state.instances[&id];
+        if self.state.strategy(&self.state.envs[&instance.env]) != Strategy::Recreate {
+            return;
+        }
+        for (other, found) in before.instances_of(instance.env) {
+            let may_run = found.holds_memory() && before.nodes[&found.node].health == NodeHealth::Reachable;
+            let stays = found.is_live() && before.is_as_of(found, instance.deploy);
+            // Instances with volumes follow one another by hand-overs.
+            let is_other =
+                found.process == instance.process && may_run && !stays && self.state.replica_of(id).is_none();
+            assert!(!is_other, "{other} still runs, {:?}, beside {id}", found.state);
+        }
+    }
+
+    /// A drain leaves what is wanted, or what there was if that is less.
+    fn check_stays_up(&self, before: &State, id: InstanceId) {
+        let instance = &before.instances[&id];
+        // Its removal was confirmed.
+        if before.is_evicted(instance) {
+            return;
+        }
+        let env = &before.envs[&instance.env];
+        let Some(target) = env.target().and_then(|id| before.deploys.get(&id)) else { return };
+        let manifest = &before.releases[&target.release].manifest;
+        if !manifest.processes.contains_key(&instance.process) {
+            return;
+        }
+        let is_unique = before.is_unique(instance) || manifest.processes[&instance.process].unique;
+        if is_unique || before.strategy(env) == Strategy::Recreate {
+            return;
+        }
+        let wanted = before.wanted(env).get(&instance.process).copied().unwrap_or(0) as usize;
+        // What nothing promoted or under way declares, a failed deploy has left behind.
+        let serving = env.serving.and_then(|id| before.deploys.get(&id));
+        let counts = |route: &Route| {
+            [Some(target), serving].into_iter().flatten().any(|deploy| {
+                let declared = &before.releases[&deploy.release].manifest.routes;
+                declared
+                    .iter()
+                    .any(|own| own.process == instance.process && own.key().as_ref() == Some(&route.matches))
+            })
+        };
+        let to_it = |route: &Route| route.process == instance.process && counts(route);
+        let routes = before.routes_of(instance.env).filter(|(_, route)| to_it(route));
+        for route in std::iter::once(None).chain(routes.map(|(id, _)| Some(id))) {
+            let was = self.available(before, instance.env, &instance.process, route);
+            let is = self.available(&self.state, instance.env, &instance.process, route);
+            assert!(
+                is >= wanted.min(was),
+                "{} ({route:?}): {is} available of {wanted} wanted, {was} before",
+                instance.process
+            );
+        }
+    }
+}
+
+/// What an agent does next with an instance.
+fn next(
+    life: Life,
+    desired: Desired,
+    restarts: u32,
+    fate: impl FnOnce() -> Change,
+) -> Option<(Change, Life)> {
+    match (life, desired) {
+        (Life::Stopped, _) => Some((Change::Collected, Life::Stopped)),
+        (_, Desired::Stopped) => Some((Change::Stopped, Life::Stopped)),
+        (Life::Fresh, _) => Some((Change::Preparing, Life::Preparing)),
+        (Life::Preparing | Life::Queued, _) => Some((Change::Booting, Life::Booting)),
+        (Life::Booting, _) => Some(match fate() {
+            Change::Crashed { reason, detail, .. } => {
+                (Change::Crashed { reason, detail, restarts: restarts + 1 }, Life::Booting)
+            }
+            change @ Change::Failed { .. } => (change, Life::Failed),
+            change => (change, Life::Ready),
+        }),
+        (Life::Ready | Life::Failed, _) => None,
+    }
+}
+
+pub fn image(reference: &str) -> PinnedImage {
+    let mut bytes = [0; 32];
+    bytes[..reference.len().min(32)].copy_from_slice(&reference.as_bytes()[..reference.len().min(32)]);
+    PinnedImage { reference: reference.to_owned(), digest: Digest::from_sha256(bytes) }
+}
+
+/// A manifest: image `tag`, processes with replicas and memory, a host that leads to the first.
+pub fn manifest(app: &str, tag: &str, processes: &[(&str, u32, u64)], host: Option<&str>) -> Manifest {
+    let process = |replicas, mib| Process {
+        replicas,
+        ports: vec![Port { name: name("http"), port: 8080, protocol: None }],
+        ..Process::new(ByteSize::from_mib(mib))
+    };
+    let route = |host: &str| manifest::Route {
+        host: Some(host.parse().expect("a host name")),
+        ..manifest::Route::new(RouteMode::Tls, name(processes[0].0), name("http"))
+    };
+    Manifest {
+        schema: SCHEMA,
+        app: name(app),
+        image: Image { reference: format!("registry.test/{app}:{tag}") },
+        processes: processes.iter().map(|(text, count, mib)| (name(text), process(*count, *mib))).collect(),
+        routes: host.map(route).into_iter().collect(),
+        volumes: Vec::new(),
+        secrets: Default::default(),
+        config: Default::default(),
+        deploy: DeployPolicy {
+            deadline: DurationMs::from_secs(60),
+            stable: DurationMs::from_ms(0),
+            ..DeployPolicy::default()
+        },
+        network: Default::default(),
+    }
+}
+
+/// The same with the port of every process renamed and moved, and PROXY protocol as said.
+pub fn speaking(mut manifest: Manifest, port: &str, number: u16, proxy_protocol: ProxyProtocol) -> Manifest {
+    for process in manifest.processes.values_mut() {
+        process.ports = vec![Port { name: name(port), port: number, protocol: None }];
+    }
+    for route in &mut manifest.routes {
+        (route.port, route.proxy_protocol) = (name(port), proxy_protocol);
+    }
+    manifest
+}
+
+pub fn crashed(reason: Reason) -> Change {
+    Change::Crashed { reason, detail: String::new(), restarts: 1 }
+}
+
+/// Nothing but the decision, for commands that are not to be applied.
+pub fn decision(sim: &SimCluster, command: &Command) -> Result<Decision, Rejection> {
+    let context =
+        Context { now: sim.now, actor: Actor::System, judged: None, request: None, cause: None, random: 1 };
+    holdfast_domain::decide(&sim.state, command, &context)
+}

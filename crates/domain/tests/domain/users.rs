@@ -1,0 +1,271 @@
+//! `an_org_keeps_an_owner`, and what ends with a person.
+
+use crate::sim_cluster::{SimCluster, name};
+use holdfast_domain::{
+    Actor, Command, Event, Handled, NewToken, Rejection, Role, TokenCommand, UserCommand,
+    state::{Holder, Identity, Scope},
+};
+use holdfast_types::{DurationMs, PersonId, Timestamp, TokenId};
+use proptest::prelude::*;
+
+fn add(sim: &mut SimCluster, called: &str, role: Role) -> PersonId {
+    let command =
+        Command::User(UserCommand::Add { org: sim.org, name: name(called), role, hash: "hash".into() });
+    match sim.ok(command)[0] {
+        Event::PersonAdded { person, .. } => person,
+        ref other => panic!("{other:?}"),
+    }
+}
+
+fn token(nth: u8, expires: Option<Timestamp>) -> NewToken {
+    NewToken { name: name("t"), hash: [nth; 32], expires }
+}
+
+fn issue(sim: &mut SimCluster, nth: u8, role: Role, holder: Holder) -> TokenId {
+    let command = Command::Token(TokenCommand::Issue { org: sim.org, role, holder, token: token(nth, None) });
+    match sim.ok(command)[0] {
+        Event::TokenIssued { token, .. } => token,
+        ref other => panic!("{other:?}"),
+    }
+}
+
+fn first(sim: &SimCluster) -> TokenId {
+    sim.state.token_hashes[&[1; 32]]
+}
+
+fn role(person: PersonId, role: Role) -> Command {
+    Command::User(UserCommand::Set { person, role: Some(role), hash: None })
+}
+
+#[test]
+fn cannot_remove_last_owner_user_or_token() {
+    let mut sim = SimCluster::new();
+    let ann = add(&mut sim, "ann", Role::Owner);
+    let first = first(&sim);
+    sim.ok(Command::Token(TokenCommand::Revoke { token: first }));
+    // A token of her own ends with her, so it is no other owner.
+    issue(&mut sim, 9, Role::Owner, Holder::Person(ann));
+    assert_eq!(sim.submit(Command::User(UserCommand::Remove { person: ann })), Err(Rejection::LastOwner));
+    assert_eq!(sim.submit(role(ann, Role::Admin)), Err(Rejection::LastOwner));
+    let ci = issue(&mut sim, 8, Role::Owner, Holder::Service([].into()));
+    sim.ok(role(ann, Role::Admin));
+    assert_eq!(sim.submit(Command::Token(TokenCommand::Revoke { token: ci })), Err(Rejection::LastOwner));
+    add(&mut sim, "bea", Role::Owner);
+    sim.ok(Command::Token(TokenCommand::Revoke { token: ci }));
+}
+
+#[test]
+fn expired_token_does_not_count_as_owner() {
+    let mut sim = SimCluster::new();
+    let ann = add(&mut sim, "ann", Role::Owner);
+    let ends = sim.now.plus(DurationMs::from_secs(60));
+    sim.ok(Command::Token(TokenCommand::Create {
+        org: sim.org,
+        role: Role::Owner,
+        token: token(9, Some(ends)),
+    }));
+    let first = first(&sim);
+    sim.ok(Command::Token(TokenCommand::Revoke { token: first }));
+    sim.wait(DurationMs::from_secs(60));
+    assert_eq!(sim.submit(Command::User(UserCommand::Remove { person: ann })), Err(Rejection::LastOwner));
+}
+
+#[test]
+fn removing_user_revokes_tokens_and_frees_name() {
+    let mut sim = SimCluster::new();
+    let ann = add(&mut sim, "ann", Role::Developer);
+    let own = issue(&mut sim, 9, Role::Developer, Holder::Person(ann));
+    let again = Command::User(UserCommand::Add {
+        org: sim.org,
+        name: name("ann"),
+        role: Role::Viewer,
+        hash: "h".into(),
+    });
+    assert!(matches!(sim.submit(again.clone()), Err(Rejection::NameTaken { .. })));
+    sim.ok(Command::User(UserCommand::Remove { person: ann }));
+    assert!(sim.state.tokens[&own].dead && !sim.state.token_hashes.contains_key(&[9; 32]));
+    assert!(sim.state.people[&ann].hash.is_empty(), "nothing of the password is kept");
+    for gone in [Command::User(UserCommand::Remove { person: ann }), role(ann, Role::Viewer)] {
+        assert!(matches!(sim.submit(gone), Err(Rejection::NotFound { .. })));
+    }
+    sim.ok(again);
+    assert!(sim.state.people[&ann].removed.is_some());
+}
+
+#[test]
+fn rejects_queued_command_of_removed_user() {
+    let mut sim = SimCluster::new();
+    let ann = add(&mut sim, "ann", Role::Owner);
+    sim.ok(Command::User(UserCommand::Remove { person: ann }));
+    let command =
+        Command::Token(TokenCommand::Create { org: sim.org, role: Role::Viewer, token: token(9, None) });
+    let settled = sim.submit_as(Actor::Person(ann), &command, None, None);
+    assert_eq!(settled, Handled::Rejected(Rejection::TokenDead));
+}
+
+fn identity(subject: &str) -> Identity {
+    Identity { issuer: "https://login.example".into(), subject: subject.into() }
+}
+
+#[test]
+fn identity_is_unique_and_ends_on_unlink_or_user_removal() {
+    let mut sim = SimCluster::new();
+    let (ann, bea) = (add(&mut sim, "ann", Role::Viewer), add(&mut sim, "bea", Role::Viewer));
+    let link = |person, subject| Command::User(UserCommand::Link { person, identity: identity(subject) });
+    sim.ok(link(ann, "1"));
+    let linked = sim.state.people[&ann].link.clone().expect("linked").event;
+    assert!(sim.state.people[&ann].proves(linked) && !sim.state.people[&bea].proves(linked));
+    assert!(matches!(sim.submit(link(bea, "1")), Err(Rejection::LifeCycle { .. })), "hers");
+    sim.ok(link(ann, "1"));
+    assert!(sim.state.people[&ann].proves(linked), "the same again changes nothing");
+    let own = issue(&mut sim, 9, Role::Viewer, Holder::Person(ann));
+    sim.ok(link(ann, "1"));
+    assert!(!sim.state.tokens[&own].dead);
+    sim.ok(link(ann, "2"));
+    assert!(sim.state.tokens[&own].dead, "whoever logged in as the first may have made it");
+    assert!(!sim.state.people[&ann].proves(linked), "another identity shuts what the first had opened");
+    sim.ok(link(bea, "1"));
+    sim.ok(Command::User(UserCommand::Unlink { person: bea }));
+    sim.ok(Command::User(UserCommand::Unlink { person: bea }));
+    sim.ok(Command::User(UserCommand::Remove { person: ann }));
+    assert!(sim.state.identities.is_empty() && sim.state.people[&ann].link.is_none());
+    assert!(matches!(sim.submit(link(ann, "3")), Err(Rejection::NotFound { .. })));
+    let long = Identity { subject: "s".repeat(256), ..identity("") };
+    for wrong in [identity(""), long] {
+        let wrong = Command::User(UserCommand::Link { person: bea, identity: wrong });
+        assert!(matches!(sim.submit(wrong), Err(Rejection::Invalid { .. })));
+    }
+}
+
+#[test]
+fn rejects_queued_command_of_changed_user() {
+    let mut sim = SimCluster::new();
+    let ann = add(&mut sim, "ann", Role::Admin);
+    let own = issue(&mut sim, 9, Role::Admin, Holder::Person(ann));
+    sim.judged = Some(sim.state.head);
+    let command =
+        Command::Token(TokenCommand::Create { org: sim.org, role: Role::Viewer, token: token(8, None) });
+    sim.submit_as(Actor::Person(ann), &command, None, None);
+    sim.judged = Some(sim.state.head);
+    sim.ok(role(ann, Role::Viewer));
+    for actor in [Actor::Person(ann), Actor::Token(own)] {
+        let settled = sim.submit_as(actor, &command, None, None);
+        assert_eq!(settled, Handled::Rejected(Rejection::AuthorityMoved(name("ann"))));
+    }
+    // Later requests are judged by the state at that time.
+    sim.judged = Some(sim.state.head);
+    assert!(matches!(sim.submit_as(Actor::Token(own), &command, None, None), Handled::Decided { .. }));
+}
+
+#[test]
+fn rejects_stale_update_of_concurrently_changed_user() {
+    let mut sim = SimCluster::new();
+    let bob = add(&mut sim, "bob", Role::Viewer);
+    sim.judged = Some(sim.state.head);
+    sim.ok(role(bob, Role::Owner));
+    let moved = || Err(Rejection::AuthorityMoved(name("bob")));
+    let password = Command::User(UserCommand::Set { person: bob, role: None, hash: Some("other".into()) });
+    assert_eq!(sim.submit(password.clone()), moved());
+    assert_eq!(sim.submit(Command::User(UserCommand::Remove { person: bob })), moved());
+    sim.judged = Some(sim.state.head);
+    sim.ok(password);
+}
+
+#[test]
+fn password_change_revokes_user_tokens() {
+    let mut sim = SimCluster::new();
+    let ann = add(&mut sim, "ann", Role::Developer);
+    let own = issue(&mut sim, 9, Role::Developer, Holder::Person(ann));
+    let other = issue(&mut sim, 8, Role::Developer, Holder::Service([].into()));
+    sim.ok(role(ann, Role::Viewer));
+    assert!(!sim.state.tokens[&own].dead, "another role ends no token");
+    sim.ok(Command::User(UserCommand::Set { person: ann, role: None, hash: Some("other".into()) }));
+    assert!(sim.state.tokens[&own].dead && !sim.state.tokens[&other].dead);
+}
+
+#[test]
+fn machines_cannot_have_user_roles() {
+    let mut sim = SimCluster::new();
+    for role in [Role::Node, Role::Join, Role::MemberJoin] {
+        let command =
+            Command::User(UserCommand::Add { org: sim.org, name: name("m"), role, hash: "h".into() });
+        assert!(matches!(sim.submit(command), Err(Rejection::Invalid { .. })));
+        let (holder, token) = (Holder::Service([].into()), token(9, None));
+        let command = Command::Token(TokenCommand::Issue { org: sim.org, role, holder, token });
+        assert!(matches!(sim.submit(command), Err(Rejection::Invalid { .. })));
+    }
+}
+
+#[test]
+fn scope_names_one_guarded_action() {
+    let scope: Scope = "confirm:cluster.promote".parse().expect("a scope");
+    assert_eq!(Scope::of_act("cluster promote three"), scope);
+    assert_ne!(Scope::of_act("cluster remove three"), scope);
+    for wrong in ["", "confirm:", "confirm:cluster", "confirm:*.*", "cluster.promote", "confirm:a.b.c"] {
+        assert!(wrong.parse::<Scope>().is_err(), "{wrong}");
+    }
+}
+
+/// What may happen to owners, in any order.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Add(u8, bool),
+    Demote(u8),
+    Remove(u8),
+    Issue(u8, bool),
+    Revoke(u8),
+}
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let step = prop_oneof![
+        (0..4u8, any::<bool>()).prop_map(|(who, owner)| Step::Add(who, owner)),
+        (0..4u8).prop_map(Step::Demote),
+        (0..4u8).prop_map(Step::Remove),
+        (0..4u8, any::<bool>()).prop_map(|(who, own)| Step::Issue(who, own)),
+        (0..8u8).prop_map(Step::Revoke),
+    ];
+    prop::collection::vec(step, 1..40)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// Whatever is tried, an owner remains who can log in without help.
+    #[test]
+    fn at_least_one_owner_always_remains(steps in steps()) {
+        let mut sim = SimCluster::new();
+        let (org, mut nth) = (sim.org, 10u8);
+        for step in steps {
+            let called = |who: u8| name(["ann", "bea", "cid", "dan"][usize::from(who)]);
+            let of = |sim: &SimCluster, who| sim.state.person_names.get(&called(who)).copied();
+            let command = match step {
+                Step::Add(who, owner) => {
+                    let role = if owner { Role::Owner } else { Role::Viewer };
+                    Some(Command::User(UserCommand::Add { org, name: called(who), role, hash: "h".into() }))
+                }
+                Step::Demote(who) => of(&sim, who).map(|person| role(person, Role::Admin)),
+                Step::Remove(who) => of(&sim, who).map(|person| Command::User(UserCommand::Remove { person })),
+                Step::Issue(who, own) => {
+                    nth += 1;
+                    let holder = match of(&sim, who).filter(|_| own) {
+                        Some(person) => Holder::Person(person),
+                        None => Holder::Service([].into()),
+                    };
+                    Some(Command::Token(TokenCommand::Issue { org, role: Role::Owner, holder, token: token(nth, None) }))
+                }
+                Step::Revoke(which) => {
+                    let token = sim.state.tokens.keys().nth(usize::from(which)).copied();
+                    token.map(|token| Command::Token(TokenCommand::Revoke { token }))
+                }
+            };
+            command.map(|command| sim.submit(command));
+            let people = sim.state.people.values();
+            let person = people.into_iter().any(|person| person.is_there() && person.role == Role::Owner);
+            let token = sim.state.tokens.values().any(|token| {
+                let personal = matches!(token.holder, Some(Holder::Person(_)));
+                token.role == Role::Owner && !personal && token.lives(sim.now)
+            });
+            prop_assert!(person || token, "after {step:?}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The stored form of the events of volumes.
+
+use super::{backup, proven, snapshot};
+use crate::{
+    codec::{envelopes, is_still_read},
+    sim_cluster::{SimCluster, name},
+};
+use holdfast_domain::{
+    Alert, Envelope, Event,
+    state::Predecessors,
+    volumes::{Restored, VolumeChange as Change, VolumeEvent},
+};
+use holdfast_types::{
+    ByteSize, DurationMs, EnvId, InstanceId, NodeId, OrgId, Timestamp, VolumeId,
+    volume::{Condition, Failure, Handover, Origin, Task, TaskResult},
+};
+
+const AT: Timestamp = Timestamp::from_ms(1_800_000_000_000);
+const SIZE: ByteSize = ByteSize::from_mib(64);
+
+fn changes() -> Vec<Change> {
+    let failure = Some(Failure { at: AT, error: "why".into() });
+    let results =
+        [TaskResult::Snapshot(1), TaskResult::Backup("ab".into()), TaskResult::Failed("why".into())];
+    vec![
+        Change::Condition(Condition::Creating),
+        Change::Condition(Condition::Failed("why".into())),
+        Change::Condition(Condition::Ready),
+        Change::Condition(Condition::Damaged("why".into())),
+        Change::Condition(Condition::Deleted),
+        Change::Size(SIZE, None),
+        Change::Size(SIZE, Some("why".into())),
+        Change::SnapshotsTaken(vec![snapshot(1, AT)]),
+        Change::SnapshotsRemoved(vec![1]),
+        Change::BackedUp(vec![backup(1, AT)]),
+        Change::BackupsRemoved(vec!["ab".into()]),
+        Change::Verified([("ab".into(), proven(1, AT).proof.expect("proven"))].into()),
+        Change::ProofsWithdrawn(vec!["ab".into()]),
+        Change::BackupFailure(failure.clone()),
+        Change::BackupFailure(None),
+        Change::VerifyFailure(failure),
+        Change::VerifyFailure(None),
+        Change::HandedOver(Handover { to: InstanceId::from_u128(7), at: AT, gap: DurationMs::from_ms(90) }),
+        Change::TasksEnded((1..).zip(results).collect()),
+    ]
+}
+
+/// One of each kind.
+pub fn events() -> Vec<Event> {
+    let (volume, old, instance) =
+        (VolumeId::from_u128(40), VolumeId::from_u128(39), InstanceId::from_u128(7));
+    let (env, node, confirmed) =
+        (EnvId::from_u128(4), NodeId::from_u128(9), SimCluster::new().confirmed(&[]));
+    let restore = Box::new(Restored {
+        env,
+        name: name("data"),
+        replica: 1,
+        node,
+        size: SIZE,
+        origin: Origin::Backup { repository: "/store/a".into(), id: "ab".into(), cluster: None },
+        as_of: Some(AT),
+        source: Some(proven(1, AT)),
+        replaces: Some(old),
+    });
+    let before = InstanceId::from_u128(6);
+    let predecessors = Predecessors { awaited: vec![before], memory_of: Some(before) };
+    let all = [
+        VolumeEvent::Created { volume, env, name: name("data"), replica: 1, node, size: SIZE },
+        VolumeEvent::RestoreStarted { volume, restore, confirmed: confirmed.clone() },
+        VolumeEvent::Attached { volume, instance },
+        VolumeEvent::Queued { volume, instance, predecessors },
+        VolumeEvent::Resized { volume, size: SIZE },
+        VolumeEvent::TaskRequested { volume, number: 3, task: Task::DeleteSnapshot(2) },
+        VolumeEvent::Fenced { volume: old, by: volume },
+        VolumeEvent::Deleted { volume, forced: true, confirmed },
+        VolumeEvent::StoreSet { org: OrgId::from_u128(2), url: "/store".into(), sealed: vec![1, 2].into() },
+        VolumeEvent::AlertRaised { volume, alert: Alert::VolumeNodeLost, text: "why".into() },
+        VolumeEvent::AlertCleared { volume, alert: Alert::VolumeBackupFailed },
+    ];
+    let changed = changes().into_iter().map(|change| VolumeEvent::Changed { volume, report: 5, change });
+    all.into_iter().chain(changed).map(Event::Volume).collect()
+}
+
+/// Written when format 5 began.
+#[test]
+fn decodes_initial_format_5() {
+    let is_one = |envelope: &Envelope| matches!(envelope.event, Event::Volume(_));
+    let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
+    assert_eq!(is_still_read("events-v5-volumes", &began), [62].into());
+}

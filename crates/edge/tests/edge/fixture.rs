@@ -1,0 +1,466 @@
+//! Test environment: an edge, a control plane in the same process, backends that identify
+//! themselves, and clients that check which backend they reached.
+
+use futures_util::{FutureExt, StreamExt, future::BoxFuture};
+use holdfast_api::{ClientError, LeaseAnswer};
+use holdfast_edge::{Config, ControlLink, Edge, Handle, Plans};
+use holdfast_rt::RealDisk;
+use holdfast_types::{
+    Digest, EnvId, Generation, InstanceId, RouteId, Timestamp,
+    plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{Ipv6Addr, SocketAddr},
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::{Duration, Instant},
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinHandle,
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
+use tokio_util::sync::CancellationToken;
+
+/// The timeout of all conditions; reached only if a test fails.
+pub const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Waits for a condition. Panics with its name if it is not met.
+pub async fn until(what: &str, mut fact: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !fact() {
+        assert!(start.elapsed() < PATIENCE, "never came true: {what}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// A control plane: serves its newest plan, and stores the leases it receives.
+#[derive(Debug)]
+pub struct Control {
+    plan: watch::Sender<Option<EdgePlan>>,
+    pub leases: Mutex<Vec<Lease>>,
+    /// The response to leases.
+    pub reserved: Mutex<Option<BTreeSet<u16>>>,
+    pub server_names: Mutex<Option<BTreeSet<holdfast_types::HostName>>>,
+    /// The certificates that it sends if it is asked for them.
+    pub certificates: Mutex<Vec<CertifiedKey>>,
+    pub up: AtomicBool,
+    pub streams: AtomicU64,
+    /// The next request for a stream is never answered.
+    pub hangs: AtomicBool,
+}
+
+impl Control {
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self {
+            plan: watch::Sender::new(None),
+            leases: Mutex::default(),
+            reserved: Mutex::default(),
+            server_names: Mutex::default(),
+            certificates: Mutex::default(),
+            up: AtomicBool::new(true),
+            streams: AtomicU64::new(0),
+            hangs: AtomicBool::new(false),
+        })
+    }
+
+    pub fn publish(&self, plan: EdgePlan) {
+        self.plan.send_replace(Some(plan));
+    }
+
+    /// The last lease.
+    pub fn lease(&self) -> Option<Lease> {
+        self.leases.lock().expect("not poisoned").last().cloned()
+    }
+
+    pub fn acknowledged(&self) -> u64 {
+        self.lease().map_or(0, |lease| lease.generation.get())
+    }
+
+    /// Disconnects all streams, or accepts them again.
+    pub fn set_up(&self, up: bool) {
+        self.up.store(up, SeqCst);
+        self.plan.send_modify(|_| {});
+    }
+}
+
+fn unreachable(why: &str) -> ClientError {
+    ClientError::NotSent { server: "test".into(), why: why.into() }
+}
+
+/// The link to a [`Control`].
+pub struct ToControl(pub Arc<Control>);
+
+impl ControlLink for ToControl {
+    fn plans(&self, held: holdfast_types::plan_lineage::Held) -> BoxFuture<'_, Result<Plans, ClientError>> {
+        async move {
+            if self.0.hangs.swap(false, SeqCst) {
+                return std::future::pending().await;
+            }
+            if !self.0.up.load(SeqCst) {
+                return Err(unreachable("the control plane is away"));
+            }
+            self.0.streams.fetch_add(1, SeqCst);
+            let state = (Arc::clone(&self.0), self.0.plan.subscribe(), held.generation, false);
+            let plans = futures_util::stream::unfold(state, |(control, mut plans, after, over)| async move {
+                if over {
+                    return None;
+                }
+                loop {
+                    let newest = plans.borrow_and_update().clone();
+                    if !control.up.load(SeqCst) {
+                        let lost = Err(unreachable("the stream was cut"));
+                        return Some((lost, (control, plans, after, true)));
+                    }
+                    // Any different plan is offered, also older ones: the edge must refuse them.
+                    match newest {
+                        Some(plan) if plan.generation != after => {
+                            let after = plan.generation;
+                            return Some((Ok(plan), (control, plans, after, false)));
+                        }
+                        _ => plans.changed().await.ok()?,
+                    }
+                }
+            });
+            Ok(plans.boxed())
+        }
+        .boxed()
+    }
+
+    fn renew(&self, lease: Lease) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
+        async move {
+            if !self.0.up.load(SeqCst) {
+                return Err(unreachable("the control plane is away"));
+            }
+            self.0.leases.lock().expect("not poisoned").push(lease);
+            let newest = self.0.plan.borrow().as_ref().map_or(Generation::ZERO, |plan| plan.generation);
+            Ok(LeaseAnswer {
+                generation: newest,
+                server_time: Timestamp::ZERO,
+                cluster: "test".into(),
+                servers: Vec::new(),
+                reserved: self.0.reserved.lock().expect("not poisoned").clone(),
+                server_names: self.0.server_names.lock().expect("not poisoned").clone(),
+                renew_in: None,
+            })
+        }
+        .boxed()
+    }
+
+    fn certificates(
+        &self,
+        fingerprints: Vec<Digest>,
+    ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
+        let all = self.0.certificates.lock().expect("not poisoned");
+        let found =
+            all.iter().filter(|certified| fingerprints.contains(&certified.fingerprint)).cloned().collect();
+        let is_up = self.0.up.load(SeqCst);
+        async move { if is_up { Ok(found) } else { Err(unreachable("the control plane is away")) } }.boxed()
+    }
+}
+
+/// A running edge.
+pub struct Running {
+    pub handle: Handle,
+    pub shutdown: CancellationToken,
+    pub task: JoinHandle<()>,
+}
+
+impl Running {
+    pub fn tls(&self) -> SocketAddr {
+        self.handle.tls_address().expect("the tests listen for TLS")
+    }
+
+    /// The value of one line of the metrics.
+    pub fn metric(&self, line: &str) -> u64 {
+        let metrics = self.handle.metrics();
+        let found = metrics.lines().find_map(|each| each.strip_prefix(line)?.strip_prefix(' '));
+        found.unwrap_or_else(|| panic!("no {line} in {metrics}")).parse().expect("a number")
+    }
+
+    pub fn result(&self, result: &str) -> u64 {
+        self.metric(&format!("holdfast_edge_connections_total{{result=\"{result}\"}}"))
+    }
+
+    pub fn of(&self, name: &str, instance: InstanceId) -> u64 {
+        self.metric(&format!("holdfast_edge_{name}{{instance=\"{instance}\"}}"))
+    }
+
+    pub async fn stop(self) {
+        self.shutdown.cancel();
+        self.task.await.expect("the edge does not panic");
+    }
+}
+
+pub fn config(dir: &Path) -> Config {
+    let mut config = Config::new(dir);
+    config.listen_tls = Some(loopback(0));
+    config.listen_http = None;
+    config.listen_tcp_address = Ipv6Addr::LOCALHOST.into();
+    config.metrics = None;
+    config.drain_wait = Duration::from_secs(5);
+    config
+}
+
+pub fn start(config: Config, control: Option<&Arc<Control>>) -> Running {
+    let link = control.map(|control| Arc::new(ToControl(Arc::clone(control))) as Arc<dyn ControlLink>);
+    let edge = Edge::start(config, Arc::new(RealDisk), link).expect("it starts");
+    let (handle, shutdown) = (edge.handle(), CancellationToken::new());
+    let task = tokio::spawn(edge.run(shutdown.clone()));
+    Running { handle, shutdown, task }
+}
+
+pub fn loopback(port: u16) -> SocketAddr {
+    SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port)
+}
+
+/// A free port.
+pub fn free_port() -> u16 {
+    let listener = std::net::TcpListener::bind(loopback(0)).expect("there are free ports");
+    listener.local_addr().expect("bound").port()
+}
+
+pub fn env(number: u128) -> EnvId {
+    EnvId::from_u128(number)
+}
+
+pub fn instance(number: u128) -> InstanceId {
+    InstanceId::from_u128(number)
+}
+
+pub fn tls_route(env: EnvId, host: &str, backends: Vec<Backend>) -> EdgeRoute {
+    let matches = RouteMatch::Tls { host: host.parse().expect("a host name") };
+    EdgeRoute::new(env, matches, backends)
+}
+
+pub fn tcp_route(env: EnvId, listen: u16, backends: Vec<Backend>) -> EdgeRoute {
+    EdgeRoute::new(env, RouteMatch::Tcp { listen }, backends)
+}
+
+pub fn plan(generation: u64, routes: Vec<EdgeRoute>) -> EdgePlan {
+    let ids = (1..).map(RouteId::from_u128);
+    EdgePlan {
+        cluster: "test".into(),
+        epoch: holdfast_types::Epoch::new(1),
+        generation: Generation::new(generation),
+        routes: ids.zip(routes).collect::<BTreeMap<_, _>>(),
+        ..EdgePlan::default()
+    }
+}
+
+/// A backend of an instance: it sends `instance env` on every connection, then echoes.
+pub struct Server {
+    pub backend: Backend,
+    stop: CancellationToken,
+}
+
+impl Server {
+    pub async fn tls(number: u128, env: EnvId) -> Self {
+        Self::serve(number, env, loopback(0), Some(acceptor())).await
+    }
+
+    pub async fn plain(number: u128, env: EnvId) -> Self {
+        Self::serve(number, env, loopback(0), None).await
+    }
+
+    pub async fn plain_at(number: u128, env: EnvId, address: SocketAddr) -> Self {
+        Self::serve(number, env, address, None).await
+    }
+
+    async fn serve(number: u128, env: EnvId, address: SocketAddr, tls: Option<TlsAcceptor>) -> Self {
+        let listener = TcpListener::bind(address).await.expect("the address is free");
+        let address = listener.local_addr().expect("bound");
+        let backend = Backend::new(instance(number), env, address);
+        let (stop, greeting) = (CancellationToken::new(), who(&backend));
+        let stopped = stop.clone();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            loop {
+                let (stream, _) = listener.accept().await.expect("it listens");
+                stream.set_nodelay(true).expect("an open socket");
+                let (tls, greeting) = (tls.clone(), greeting.clone());
+                tokio::spawn(stopped.clone().run_until_cancelled_owned(async move {
+                    // Clients of these tests may disconnect at any time.
+                    let _ = match tls {
+                        None => echo(stream, &greeting).await,
+                        Some(tls) => match tls.accept(stream).await {
+                            Ok(stream) => echo(stream, &greeting).await,
+                            Err(error) => Err(error),
+                        },
+                    };
+                }));
+            }
+        }));
+        Self { backend, stop }
+    }
+
+    /// Stops it and closes every connection to it.
+    pub fn kill(&self) {
+        self.stop.cancel();
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// The first line that a backend sends.
+pub fn who(backend: &Backend) -> String {
+    format!("{} {}\n", backend.instance, backend.env)
+}
+
+async fn echo(stream: impl AsyncRead + AsyncWrite, greeting: &str) -> io::Result<()> {
+    let (mut reading, mut writing) = tokio::io::split(stream);
+    writing.write_all(greeting.as_bytes()).await?;
+    tokio::io::copy(&mut reading, &mut writing).await?;
+    writing.shutdown().await
+}
+
+fn acceptor() -> TlsAcceptor {
+    let made = rcgen::generate_simple_self_signed(vec!["*.test".into()]).expect("a certificate");
+    let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).expect("a key");
+    let config = rustls::ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the default versions")
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], key)
+        .expect("the key fits the certificate");
+    TlsAcceptor::from(Arc::new(config))
+}
+
+fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Accepts any certificate: backends are identified by their first line.
+#[derive(Debug)]
+struct AnyCertificate(Arc<rustls::crypto::CryptoProvider>);
+
+mod any_certificate {
+    use super::AnyCertificate;
+    use rustls::{
+        DigitallySignedStruct, Error, SignatureScheme,
+        client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        crypto::verify_tls12_signature,
+        pki_types::{CertificateDer, ServerName, UnixTime},
+    };
+
+    impl ServerCertVerifier for AnyCertificate {
+        fn verify_server_cert(
+            &self,
+            _: &CertificateDer<'_>,
+            _: &[CertificateDer<'_>],
+            _: &ServerName<'_>,
+            _: &[u8],
+            _: UnixTime,
+        ) -> Result<ServerCertVerified, Error> {
+            Ok(ServerCertVerified::assertion())
+        }
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            cert: &CertificateDer<'_>,
+            dss: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, cert, dss, &self.0.signature_verification_algorithms)
+        }
+        fn verify_tls13_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            // Not checked: the certificate of an ACME challenge has a critical extension that rustls refuses.
+            Ok(HandshakeSignatureValid::assertion())
+        }
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.0.signature_verification_algorithms.supported_schemes()
+        }
+    }
+}
+
+/// The options of a TLS client.
+#[derive(Clone, Copy, Default)]
+pub struct Speech {
+    /// The size of its TLS records.
+    pub fragment: Option<usize>,
+    /// Sends no server name.
+    pub nameless: bool,
+    /// The application protocol that it offers.
+    pub protocol: Option<&'static str>,
+}
+
+pub async fn tls_connect(edge: SocketAddr, host: &str, speech: Speech) -> io::Result<TlsStream<TcpStream>> {
+    tls_over(TcpStream::connect(edge).await?, host, speech).await
+}
+
+pub async fn tls_over(stream: TcpStream, host: &str, speech: Speech) -> io::Result<TlsStream<TcpStream>> {
+    let mut config = rustls::ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider())))
+        .with_no_client_auth();
+    config.max_fragment_size = speech.fragment;
+    config.alpn_protocols = speech.protocol.into_iter().map(Vec::from).collect();
+    config.enable_sni = !speech.nameless;
+    stream.set_nodelay(true)?;
+    let host = host.to_owned().try_into().expect("a server name");
+    TlsConnector::from(Arc::new(config)).connect(host, stream).await
+}
+
+/// Reads the first line of a backend.
+pub async fn read_who(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
+    let mut line = Vec::new();
+    while line.last() != Some(&b'\n') {
+        line.push(stream.read_u8().await?);
+    }
+    Ok(String::from_utf8(line).expect("it speaks text"))
+}
+
+/// One complete TLS connection with an echo. Returns the first line of the backend.
+pub async fn visit(edge: SocketAddr, host: &str) -> io::Result<String> {
+    let mut stream = tls_connect(edge, host, Speech::default()).await?;
+    let who = read_who(&mut stream).await?;
+    check_echo(&mut stream, b"hello, it is me").await?;
+    Ok(who)
+}
+
+/// One complete TCP connection; as [`visit`].
+pub async fn visit_tcp(address: SocketAddr) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address).await?;
+    let who = read_who(&mut stream).await?;
+    check_echo(&mut stream, b"hello, it is me").await?;
+    Ok(who)
+}
+
+pub async fn check_echo(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), text: &[u8]) -> io::Result<()> {
+    stream.write_all(text).await?;
+    stream.flush().await?;
+    let mut back = vec![0; text.len()];
+    stream.read_exact(&mut back).await?;
+    assert_eq!(back, text, "what comes back is what was sent");
+    Ok(())
+}
+
+/// Sends some bytes, and returns everything received until the connection ends.
+pub async fn say_and_wait(edge: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = TcpStream::connect(edge).await.expect("the edge accepts");
+    stream.write_all(bytes).await.expect("the edge reads");
+    let mut back = Vec::new();
+    let read =
+        tokio::time::timeout(PATIENCE, stream.read_to_end(&mut back)).await.expect("it is closed in time");
+    match read {
+        Ok(_) => {}
+        Err(error) => assert_eq!(error.kind(), io::ErrorKind::ConnectionReset),
+    }
+    back
+}

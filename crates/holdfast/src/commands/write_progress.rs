@@ -1,0 +1,339 @@
+//! Waits for what a write started, and prints its receipt.
+//!
+//! A deploy continues if its server fails: reads are repeated until they succeed or time out.
+
+use super::{WAIT_DEFAULT, write::Executed};
+use crate::{
+    context::{Context, EnvironmentName},
+    failure::Failure,
+    output::{self, Form, Progress},
+};
+use futures_util::{Stream, StreamExt as _};
+use holdfast_api::{ClientError, Code, DeployRow, DeployState, EnvStatus, Outcome, Problem, Receipt, routes};
+use holdfast_types::{DeployId, DurationMs, EventId, Name, limits};
+use serde::Serialize;
+use tokio::time::Instant;
+
+/// The delay before reopening a lost stream.
+const STREAM_RECONNECT_DELAY: DurationMs = DurationMs::from_secs(1);
+
+/// The result of a write as JSON.
+#[derive(Debug, Serialize)]
+struct Done<'a> {
+    #[serde(flatten)]
+    receipt: &'a Receipt,
+    /// Why the events and the result of the receipt are unknown, if they are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unread: Option<&'a str>,
+    /// The last known state of the deploy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deploy: Option<&'a DeployRow>,
+    /// The time since the write was sent.
+    took_ms: u64,
+}
+
+/// Waiting has failed.
+#[derive(Debug)]
+pub struct Ended {
+    /// The awaited condition, as the end of "it is not known whether …".
+    whether: String,
+    why: Why,
+}
+
+#[derive(Debug)]
+enum Why {
+    /// The condition was still not met at the timeout, for this reason.
+    NotYet(String),
+    /// There was no answer before the timeout.
+    NoAnswer,
+    /// Reading failed, permanently or until the timeout.
+    Unread(ClientError),
+}
+
+impl From<Option<ClientError>> for Why {
+    fn from(error: Option<ClientError>) -> Self {
+        error.map_or(Self::NoAnswer, Self::Unread)
+    }
+}
+
+impl Ended {
+    fn unknown(whether: &str, why: impl std::fmt::Display) -> String {
+        format!("it is not known whether {whether}: {why}")
+    }
+
+    /// For a command that only reads: a failed read is its failure.
+    pub fn of_read(self, next: &str) -> Failure {
+        let what = match self.why {
+            Why::Unread(error) => return Failure::of_read(error),
+            Why::NoAnswer => Self::unknown(&self.whether, "no answer came in the time given"),
+            Why::NotYet(why) => why,
+        };
+        Failure::new(Code::StillGoing, what, next)
+    }
+
+    /// For an executed write: a failed read does not change its outcome.
+    pub fn of_write(self, receipt: &Receipt, next: &str) -> Failure {
+        let what = match self.why {
+            Why::Unread(error) => Self::unknown(&self.whether, error),
+            Why::NoAnswer => Self::unknown(&self.whether, "no answer came in the time given"),
+            Why::NotYet(why) => why,
+        };
+        begun(receipt, &what, next)
+    }
+}
+
+/// A write that was executed, and what it started was not seen to finish.
+fn begun(receipt: &Receipt, what: &str, next: &str) -> Failure {
+    Problem::new(Code::StillGoing, format!("executed at event {}; {what}", receipt.event))
+        .with_outcome(Outcome::Executed)
+        .with_request(receipt.request_id)
+        .with_hint(next)
+        .into()
+}
+
+/// Prints the receipt of a write that starts no deploy.
+pub async fn print_receipt(context: &Context, done: Executed) -> Result<(), Failure> {
+    finish(context, None, done).await
+}
+
+/// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the receipt.
+pub async fn finish(
+    context: &Context,
+    place: Option<&EnvironmentName>,
+    done: Executed,
+) -> Result<(), Failure> {
+    let Executed { receipt, unread, since, .. } = done;
+    let (mut deploy, mut failure) = (None, None);
+    if let Some(place) = place.filter(|_| context.wait) {
+        match (&unread, receipt.result.deploy) {
+            (Some(why), _) => {
+                let what = format!("what it began could not be read: {why}");
+                failure = Some(begun(&receipt, &what, &place.wait_converged()));
+            }
+            (None, Some(id)) => match deploy_to_end(context, place, id, receipt.event).await {
+                Ok(row) => {
+                    failure = failure_of(&row, &receipt);
+                    deploy = Some(row);
+                }
+                Err(ended) => failure = Some(ended.of_write(&receipt, &place.wait_deploy(id))),
+            },
+            (None, None) => {}
+        }
+    }
+    let took_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let done = Done { receipt: &receipt, unread: unread.as_deref(), deploy: deploy.as_ref(), took_ms };
+    match context.form {
+        Form::Json => output::outcome_json(&done),
+        Form::Text => output::outcome(&outcome_text(&done)),
+    }
+    if let (Some(place), None) = (place.filter(|_| context.wait), &failure) {
+        note_routes(context, place).await;
+    }
+    failure.map_or(Ok(()), Err)
+}
+
+/// Names the routes of an environment that do not serve, as for lack of a certificate: a deploy succeeds all the same.
+pub async fn note_routes(context: &Context, place: &EnvironmentName) {
+    if context.form.is_text()
+        && let Ok(status) = context.client.read(routes::ENV, &place.names()).await
+    {
+        for (route, why) in status.routes.iter().filter_map(|route| Some((route, route.why.as_ref()?))) {
+            output::note(&format!("route {}: {why}", route.label()));
+        }
+    }
+}
+
+/// The receipt as people read it.
+fn outcome_text(done: &Done<'_>) -> String {
+    let receipt = done.receipt;
+    let events = match (done.unread, receipt.events.as_slice()) {
+        (Some(_), _) => format!("as of event {}; its own events could not be read", receipt.event),
+        (None, []) => format!("nothing changed; as of event {}", receipt.event),
+        (None, [one]) => format!("event {} ({})", one.id, one.kind),
+        (None, [first, .., last]) => {
+            format!("events {}–{} ({}, …, {})", first.id, last.id, first.kind, last.kind)
+        }
+    };
+    let mut lines = vec![format!("{}  request {}  {events}", receipt.outcome, receipt.request_id)];
+    let result = &receipt.result;
+    lines.extend(result.unchanged.as_ref().map(|why| format!("unchanged  {why}")));
+    if let Some(release) = result.release_number {
+        let image = result.image.as_ref().map_or(String::new(), |image| format!("  {}", image.digest));
+        lines.push(format!("release {release}{image}"));
+    }
+    let in_stages = if receipt.events.iter().any(|event| event.kind == "rollout.begun") {
+        ", which goes out in stages"
+    } else {
+        ""
+    };
+    lines.extend(result.config_release.map(|release| format!("config release {release}{in_stages}")));
+    lines.extend(result.change.map(|change| format!("change {change}")));
+    lines.extend(result.secret.clone());
+    match (done.deploy, result.deploy) {
+        (Some(deploy), _) => {
+            let took = output::span(DurationMs::from_ms(done.took_ms));
+            lines.push(format!("deploy {}  {} after {took}", deploy.id, deploy.state));
+        }
+        (None, Some(deploy)) => lines.push(format!("deploy {deploy}  under way: holdfast wait {deploy}")),
+        (None, None) => {}
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The failure of a finished deploy, if it has failed.
+pub fn failure_of(deploy: &DeployRow, receipt: &Receipt) -> Option<Failure> {
+    deploy_failure(deploy).map(|mut failure| {
+        failure.problem.request_id = Some(receipt.request_id);
+        failure
+    })
+}
+
+/// The same for a deploy that this command did not start.
+pub fn deploy_failure(deploy: &DeployRow) -> Option<Failure> {
+    (deploy.state == DeployState::Failed).then(|| {
+        let reason = deploy.reason.as_deref().unwrap_or("no reason is recorded");
+        let way_back = deploy.way_back.clone().unwrap_or_else(|| "holdfast status".to_owned());
+        Failure::new(
+            Code::DeployFailed,
+            format!("deploy {} of release {} failed: {reason}", deploy.id, deploy.release),
+            format!("{way_back} (or see why: holdfast explain)"),
+        )
+    })
+}
+
+/// Follows a deploy until it succeeds or fails.
+pub async fn deploy_to_end(
+    context: &Context,
+    place: &EnvironmentName,
+    deploy: DeployId,
+    at_least: EventId,
+) -> Result<DeployRow, Ended> {
+    let deadline = context.deadline(WAIT_DEFAULT);
+    let client = context.client.clone().at_least(at_least);
+    let mut progress = Progress::new(context.form);
+    let mut printed = Vec::new();
+    let started = Instant::now();
+    let ended = |why| Ended { whether: format!("deploy {deploy} has succeeded"), why };
+    loop {
+        let look =
+            async || client.read(routes::DEPLOY_ONE, &[&place.org, &place.app, &place.env, &deploy]).await;
+        let row = persistently(look, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
+        for step in row.steps.iter().filter(|_| context.form.is_text()) {
+            if !printed.contains(step) {
+                progress.say(&format!("  {step}"));
+                printed.push(step.clone());
+            }
+        }
+        if row.state.is_final() {
+            if row.state == DeployState::Failed && context.form.is_text() {
+                progress.clear();
+                super::logs::show_failed(context, place, row.release).await;
+            }
+            return Ok(row);
+        }
+        let waited = output::span(DurationMs::from_ms(started.elapsed().as_millis() as u64));
+        let waits_for = row.reason.as_deref().map_or(String::new(), |reason| format!(": {reason}"));
+        progress.show(&format!("{} {waited}{waits_for}", row.state));
+        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+            let why =
+                format!("deploy {deploy} has neither succeeded nor failed in the time given{waits_for}");
+            return Err(ended(Why::NotYet(why)));
+        }
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    }
+}
+
+/// Waits until the environment is as declared.
+pub async fn converged(
+    context: &Context,
+    place: &EnvironmentName,
+    process: Option<&Name>,
+    at_least: EventId,
+) -> Result<EnvStatus, Ended> {
+    let deadline = context.deadline(WAIT_DEFAULT);
+    let client = context.client.clone().at_least(at_least);
+    let mut progress = Progress::new(context.form);
+    let ended = |why| Ended { whether: format!("{place} is as declared"), why };
+    loop {
+        let look = async || client.read(routes::ENV, &place.names()).await;
+        let status =
+            persistently(look, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
+        let reached = match process {
+            Some(name) => status
+                .processes
+                .iter()
+                .filter(|row| row.process == *name)
+                .all(|row| row.ready == row.desired && row.placed == row.desired),
+            None => status.converged,
+        };
+        if reached {
+            return Ok(status);
+        }
+        progress
+            .show(&format!("waiting: {}", status.why.first().map_or("not as declared yet", String::as_str)));
+        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+            let why = format!("{place} is not as declared within the time given: {}", status.why.join("; "));
+            return Err(ended(Why::NotYet(why)));
+        }
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    }
+}
+
+/// Reads, and reads again while the server is away, until the deadline. A problem that the server
+/// states is final, unless it is that it cannot answer now.
+pub async fn persistently<T>(
+    look: impl AsyncFn() -> Result<T, ClientError>,
+    deadline: Instant,
+    progress: &mut Progress,
+) -> Result<T, Option<ClientError>> {
+    let mut last = None;
+    loop {
+        match tokio::time::timeout_at(deadline, look()).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Err(_) => return Err(last),
+            Ok(Err(ClientError::Problem(problem)))
+                if !matches!(problem.code, Code::Unavailable | Code::NotVisibleYet | Code::EventAhead) =>
+            {
+                return Err(Some(ClientError::Problem(problem)));
+            }
+            Ok(Err(error)) => {
+                progress.show(&format!("{error}; asking again"));
+                last = Some(error);
+            }
+        }
+        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+            return Err(last);
+        }
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    }
+}
+
+/// Takes the items of a stream as they arrive. A lost stream is reopened at the position that `take` returned last; only
+/// the first opening may fail.
+pub async fn stream<T, P, S: Stream<Item = Result<T, ClientError>>>(
+    mut position: P,
+    open: impl AsyncFn(&P) -> Result<S, ClientError>,
+    mut take: impl FnMut(T) -> P,
+) -> Result<(), Failure> {
+    let mut stream = Box::pin(open(&position).await.map_err(Failure::of_read)?);
+    loop {
+        match stream.next().await {
+            Some(Ok(item)) => {
+                position = take(item);
+                continue;
+            }
+            Some(Err(error @ ClientError::Problem(_))) => return Err(Failure::of_read(error)),
+            Some(Err(_)) | None => output::note("the stream was lost; reopening it"),
+        }
+        stream = loop {
+            tokio::time::sleep(STREAM_RECONNECT_DELAY.into()).await;
+            match open(&position).await {
+                Ok(stream) => break Box::pin(stream),
+                Err(ClientError::Problem(problem)) if problem.code.exit_code() != 6 => {
+                    return Err(Failure::of_read(ClientError::Problem(problem)));
+                }
+                Err(_) => {}
+            }
+        };
+    }
+}

@@ -1,0 +1,214 @@
+//! A namespace that is written, read and watched while members fail: a watch at each of them goes on where it was and
+//! sees every release once and in order, and what was written through a member can be read there.
+
+use holdfast_api::{ConfigNews, SseParser};
+use holdfast_testkit::cluster::http_client::{self, Call};
+use holdfast_testkit::cluster::ledger::{Told, fresh, told};
+use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::net::Host;
+use holdfast_testkit::wait_for;
+use holdfast_types::limits;
+use serde_json::json;
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+/// Where news of the namespace are.
+pub const WATCH: &str = "/v1/orgs/main/config/followed/watch";
+const VALUE: &str = "/v1/orgs/main/config/followed/values/count";
+/// Between two attempts to open a stream.
+const REST: Duration = Duration::from_millis(50);
+
+/// Asks for news on a machine, after what was seen last. Of HTTP/1.0, so that the body comes as it is.
+pub fn ask(
+    (host, token): (&Host, &str),
+    (path, accept): (&str, &str),
+    last: Option<&str>,
+    silence: Duration,
+) -> std::io::Result<TcpStream> {
+    let mut socket = host.inside(|| TcpStream::connect_timeout(&http_client::API, Duration::from_secs(1)))?;
+    socket.set_read_timeout(Some(silence))?;
+    let last = last.map(|last| format!("last-event-id: {last}\r\n")).unwrap_or_default();
+    write!(socket, "GET {path} HTTP/1.0\r\nauthorization: Bearer {token}\r\naccept: {accept}\r\n{last}\r\n")?;
+    Ok(socket)
+}
+
+/// The body of an answer that says yes, as far as it came; none before its head is whole.
+pub fn body(answer: &[u8]) -> Option<Result<&[u8], String>> {
+    let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
+    let line = String::from_utf8_lossy(&answer[..end]).lines().next().unwrap_or_default().to_owned();
+    let is_good = line.split(' ').nth(1) == Some("200");
+    Some(if is_good { Ok(&answer[end + 4..]) } else { Err(line) })
+}
+
+/// A stream of news at one member.
+pub struct Stream {
+    socket: TcpStream,
+    parser: SseParser,
+    head: Option<Vec<u8>>,
+}
+
+impl Stream {
+    /// Goes on after what was seen last. It is lost when nothing at all comes for as long as `silence`.
+    pub fn open(
+        of: (&Host, &str),
+        path: &str,
+        last: Option<&str>,
+        silence: Duration,
+    ) -> std::io::Result<Self> {
+        let socket = ask(of, (path, "text/event-stream"), last, silence)?;
+        Ok(Self { socket, parser: SseParser::default(), head: Some(Vec::new()) })
+    }
+
+    /// The next news with their ids; none when the stream is lost or refused.
+    pub fn read(&mut self) -> Option<Vec<(Option<String>, ConfigNews)>> {
+        let mut piece = vec![0; 256 << 10];
+        let count = self.socket.read(&mut piece).ok().filter(|count| *count > 0)?;
+        piece.truncate(count);
+        if let Some(mut head) = self.head.take() {
+            head.extend(piece);
+            match body(&head) {
+                Some(begun) => piece = begun.ok()?.to_vec(),
+                None => {
+                    self.head = Some(head);
+                    return Some(Vec::new());
+                }
+            }
+        }
+        let messages = self.parser.push(&piece).expect("a stream of events");
+        let news = |text: &str| serde_json::from_str(text).expect("news");
+        Some(messages.into_iter().map(|message| (message.id, news(&message.data))).collect())
+    }
+}
+
+/// The releases that the watch at one member has seen.
+type Seen = Arc<Mutex<Vec<u32>>>;
+
+/// The namespace, with a watch at each member.
+pub struct Followed {
+    written: u32,
+    seen: Vec<(usize, Seen)>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Followed {
+    /// Makes it, and has it written once through each of these members, which are watched from now on.
+    pub fn begin(cluster: &Cluster, members: &[usize]) -> Self {
+        let body = json!({ "path": "followed" });
+        written(cluster, members[0], ("POST", "/v1/orgs/main/config"), &body);
+        let stop = Arc::new(AtomicBool::new(false));
+        let watch = |at: &usize| (*at, follow(cluster, *at, &stop));
+        let mut followed = Self { written: 0, seen: members.iter().map(watch).collect(), stop };
+        followed.is_seen();
+        followed.goes_on(cluster, members);
+        followed
+    }
+
+    /// It is written through each of these members, and read there.
+    pub fn goes_on(&mut self, cluster: &Cluster, members: &[usize]) {
+        for at in members {
+            self.written += 1;
+            let event = written(cluster, *at, ("PUT", VALUE), &json!({ "value": self.written }));
+            // One that was just started says for a moment that it is not that far.
+            let path = format!("{VALUE}?at_least={event}");
+            let read = || cluster.get(*at, &path).ok().filter(|answer| answer.status == 200);
+            let answer = wait_for("a value to be read", SOON, read)
+                .unwrap_or_else(|error| panic!("{error} on {}: {:?}", NAMES[*at], cluster.get(*at, &path)));
+            assert_eq!(answer.body["value"], self.written, "{answer:?}");
+        }
+    }
+
+    /// Each of these members gives what it knows of it, however old that is.
+    pub fn is_read(&self, cluster: &Cluster, members: &[usize]) {
+        for at in members {
+            let row = cluster.read(*at, &format!("{VALUE}?consistency=stale"));
+            let value = row["value"].as_u64().expect("a number");
+            assert!((1..=u64::from(self.written)).contains(&value), "{} gives {row}", NAMES[*at]);
+        }
+    }
+
+    /// Every watch has seen each release once and in order, up to the last.
+    pub fn ends(mut self, cluster: &Cluster, members: &[usize]) {
+        self.goes_on(cluster, members);
+        self.is_seen();
+    }
+
+    fn is_seen(&self) {
+        for (at, seen) in &self.seen {
+            let seen = || seen.lock().expect("no watch panics while it holds this").clone();
+            let all = || (seen().last() == Some(&self.written)).then_some(());
+            wait_for("a watch to see the last release", SOON, all).unwrap_or_else(|error| {
+                panic!("{error}: {} of {:?} on {}", self.written, seen(), NAMES[*at])
+            });
+            assert_eq!(seen(), (0..=self.written).collect::<Vec<_>>(), "on {}", NAMES[*at]);
+        }
+    }
+}
+
+impl Drop for Followed {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Has one write executed through a member, however often it has to be sent: at which event.
+pub fn written(cluster: &Cluster, at: usize, (method, path): (&str, &str), body: &serde_json::Value) -> u64 {
+    let id = fresh().to_string();
+    let headers = [("idempotency-key", id.as_str())];
+    let call = Call { method, path, headers: &headers, body: Some(body) };
+    let mut last = String::new();
+    let executed = wait_for("a write of configuration", SOON, || {
+        let (outcome, words) = told(&cluster.call(at, &call, ANSWER));
+        last = words;
+        match outcome {
+            Told::Executed(event) => Some(event),
+            _ => None,
+        }
+    });
+    executed.unwrap_or_else(|error| panic!("{error} through {}: {last}", NAMES[at]))
+}
+
+/// Writes much, whatever becomes of it, so that a small disk is full soon.
+pub fn write_much(cluster: &Cluster, at: usize) {
+    let value = json!({ "value": format!("{} {}", fresh(), "x".repeat(256 << 10)) });
+    let namespace = json!({ "path": "much" });
+    let path = "/v1/orgs/main/config/much/values/filling";
+    for (method, path, body) in [("POST", "/v1/orgs/main/config", &namespace), ("PUT", path, &value)] {
+        let id = fresh().to_string();
+        let headers = [("idempotency-key", id.as_str())];
+        let _refused_in_the_end =
+            cluster.call(at, &Call { method, path, headers: &headers, body: Some(body) }, ANSWER);
+    }
+}
+
+/// Watches at one member until told to stop; whenever the stream is lost, it goes on there after what it has.
+fn follow(cluster: &Cluster, at: usize, stop: &Arc<AtomicBool>) -> Seen {
+    let (host, token) = (cluster.host(at).clone(), cluster.token().to_owned());
+    let (seen, stop) = (Seen::default(), Arc::clone(stop));
+    let releases = Arc::clone(&seen);
+    std::thread::spawn(move || {
+        let mut last = None::<String>;
+        while !stop.load(Ordering::Relaxed) {
+            let opened =
+                Stream::open((&host, &token), WATCH, last.as_deref(), limits::STREAM_READ_TIMEOUT.into());
+            let Ok(mut stream) = opened else {
+                std::thread::sleep(REST);
+                continue;
+            };
+            while let Some(news) = stream.read() {
+                for (id, news) in news {
+                    last = id;
+                    releases.lock().expect("nobody panics while it holds this").push(news.release);
+                }
+            }
+            std::thread::sleep(REST);
+        }
+    });
+    seen
+}

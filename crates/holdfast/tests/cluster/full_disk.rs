@@ -1,0 +1,139 @@
+//! A member whose disk is full, on a real small file system.
+
+use crate::cluster::{
+    config_consistency::{Followed, write_much},
+    faulty_disk::Disk,
+    reviews::Review,
+};
+use holdfast_testkit::cluster::ledger::{Ledger, Told, Writers, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
+use holdfast_testkit::wait_for;
+use std::path::PathBuf;
+
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// Three members; the first one, which leads, has the small disk.
+fn on(disk: &Disk, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::machines(3);
+    cluster.keep_in(0, disk.data());
+    cluster.found(flags);
+    cluster.join(1);
+    cluster.join(2);
+    cluster.all_vote(3);
+    cluster
+}
+
+/// Whether a member says of another that its disk is short of space.
+fn short(cluster: &Cluster, observer: usize, of: usize) -> Option<bool> {
+    let status = cluster.status(observer)?;
+    let rows = status["members"].as_array()?;
+    rows.iter().find(|row| row["name"] == NAMES[of])?["short_of_space"].as_bool()
+}
+
+/// Writes until the member with the full disk has used its reserve. What was said.
+fn use_up(cluster: &Cluster) -> Ledger {
+    let writers = Writers::eager(cluster, &[1, 1, 1, 2, 2, 2, 0, 0]);
+    let noticed = wait_for("the full disk to be noticed", SOON, || {
+        write_much(cluster, 1);
+        short(cluster, 1, 0).filter(|short| *short)
+    });
+    let ledger = writers.stop();
+    assert!(noticed.is_ok(), "{noticed:?} after {} writes: {:?}", ledger.0.len(), cluster.status(1));
+    ledger
+}
+
+fn recovers(cluster: &Cluster, disk: &Disk) {
+    assert_eq!(cluster.get(0, "/v1/nodes").expect("an answer").status, 200, "reads go on");
+    disk.clear();
+    wait_for("space to be noticed", SOON, || short(cluster, 1, 0).filter(|short| !short)).expect("by itself");
+    for at in ALL {
+        let mut last = None;
+        wait_for("a write", SOON, || {
+            last = Some(write(cluster, at));
+            last.as_ref().is_some_and(|line| matches!(line.told, Told::Executed(_))).then_some(())
+        })
+        .unwrap_or_else(|error| panic!("{error}: {last:?}"));
+    }
+}
+
+#[test]
+fn fm_cfg6_leader_with_full_disk_hands_over_and_recovers() {
+    let disk = Disk::new(24);
+    let cluster = on(&disk, &[]);
+    assert_eq!(cluster.leader_among(&ALL), 0);
+    let review = Review::begin(&cluster, 0, "shop");
+    let mut followed = Followed::begin(&cluster, &ALL);
+    disk.fill();
+    let ledger = use_up(&cluster);
+    let next = cluster.leader_among(&[1, 2]);
+    assert_ne!(next, 0);
+    let line = write(&cluster, next);
+    assert!(matches!(line.told, Told::Executed(_)), "the others write on: {line:?}");
+    followed.goes_on(&cluster, &[1, 2]);
+    followed.is_read(&cluster, &ALL);
+    recovers(&cluster, &disk);
+    followed.ends(&cluster, &ALL);
+    ledger.agrees(&cluster, &ALL);
+    review.ends(&cluster, &ALL);
+}
+
+#[test]
+fn fm_cfg6_full_primary_rejects_writes_and_requests_handover() {
+    let disk = Disk::new(24);
+    let cluster = on(&disk, &["--failover", "operator"]);
+    let review = Review::begin(&cluster, 0, "shop");
+    let followed = Followed::begin(&cluster, &ALL);
+    disk.fill();
+    let ledger = use_up(&cluster);
+    followed.is_read(&cluster, &ALL);
+    for at in ALL {
+        let line = write(&cluster, at);
+        assert_eq!(line.told, Told::NotExecuted, "{line:?}");
+        assert!(line.words.starts_with("507 storage_full"), "{line:?}");
+    }
+    assert_eq!(review.approve(&cluster, 1), Told::NotExecuted, "nor is anything approved");
+    assert_eq!(cluster.leader_of(&ALL), Some(0), "nobody takes authority by itself");
+    let ready = cluster.get(0, "/health/ready").expect("an answer");
+    let body = ready.body.to_string();
+    assert!(body.contains("disk") && body.contains("handover"), "it asks for a handover: {ready:?}");
+    recovers(&cluster, &disk);
+    followed.ends(&cluster, &ALL);
+    ledger.agrees(&cluster, &ALL);
+    review.ends(&cluster, &ALL);
+}
+
+#[test]
+fn fm_cfg7_snapshot_write_or_read_failure_loses_nothing() {
+    let disk = Disk::new(24);
+    let mut cluster = on(&disk, &[]);
+    let review = Review::begin(&cluster, 0, "shop");
+    let made = |cluster: &Cluster| {
+        let line = write(cluster, 0);
+        assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+        cluster.cli(0, &["cluster", "snapshot", "--json"])
+    };
+    for _ in 0..2 {
+        made(&cluster).executed().expect("a snapshot");
+    }
+    // One that cannot be made says why, and writes go on.
+    disk.fill();
+    let refused = made(&cluster);
+    assert!([1, 6].contains(&refused.code) && refused.stderr.contains("space"), "{refused:?}");
+    let line = write(&cluster, 0);
+    assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+    disk.clear();
+    // The newest is damaged: the one before is used, and nothing is missing.
+    cluster.stop(0);
+    let snapshots = std::fs::read_dir(disk.data().join("log/snapshots")).expect("snapshots");
+    let mut paths: Vec<PathBuf> = snapshots.flatten().map(|entry| entry.path()).collect();
+    paths.sort();
+    assert_eq!(paths.len(), 2, "the last two are kept: {paths:?}");
+    let mut bytes = std::fs::read(&paths[1]).expect("read");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(&paths[1], bytes).expect("written");
+    cluster.start(0);
+    cluster.all_vote(3);
+    review.ends(&cluster, &ALL);
+    made(&cluster).executed().expect("a snapshot");
+}

@@ -1,0 +1,123 @@
+//! How old a read is, at members that stood still or were killed while others wrote: everything that was acknowledged
+//! before that must be in it.
+
+use holdfast_testkit::cluster::http_client::{self, Answer, Call, Lost};
+use holdfast_testkit::cluster::ledger::{Told, Writers};
+use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::net::Host;
+use holdfast_testkit::wait_for;
+use std::{
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+const ALL: [usize; 3] = [0, 1, 2];
+/// So many ask a member that stands still, and are answered first when it goes on.
+const WAITING: usize = 12;
+/// How long reads are compared after that.
+const AFTERWARDS: Duration = Duration::from_millis(700);
+/// A member stands still for so long: less than after which plain reads go to the leader.
+const STILL: Duration = Duration::from_secs(2);
+
+/// A plain read that was answered.
+#[derive(Debug)]
+struct Read {
+    /// The answer was made after this.
+    after: Instant,
+    /// What it reflects.
+    event: u64,
+    /// What it says of its age; none if it is the newest.
+    age: Option<String>,
+}
+
+fn read(host: &Host, token: &str) -> Result<Answer, Lost> {
+    let bearer = format!("Bearer {token}");
+    let headers = [("authorization", bearer.as_str())];
+    let call = Call { method: "GET", path: "/v1/tokens", headers: &headers, body: None };
+    http_client::call(host, &call, SOON)
+}
+
+fn answered(after: Instant, answer: Result<Answer, Lost>) -> Option<Read> {
+    let answer = answer.ok().filter(|answer| answer.status == 200)?;
+    let event = answer.header("holdfast-event")?.parse().expect("an event");
+    Some(Read { after, event, age: answer.header("holdfast-age").map(str::to_owned) })
+}
+
+/// Reads at a member for a while.
+fn afterwards(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
+    let begun = Instant::now();
+    while begun.elapsed() < AFTERWARDS {
+        let sent = Instant::now();
+        reads.extend(answered(sent, read(cluster.host(at), cluster.token())));
+    }
+}
+
+/// A member stands still while the others are written to.
+fn stands_still(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
+    cluster.signal(at, libc::SIGSTOP);
+    std::thread::sleep(STILL);
+    let ask = |_| {
+        let (host, token) = (cluster.host(at).clone(), cluster.token().to_owned());
+        std::thread::spawn(move || read(&host, &token))
+    };
+    let waiting: Vec<JoinHandle<_>> = (0..WAITING).map(ask).collect();
+    // Until their questions are in its buffers.
+    std::thread::sleep(Duration::from_millis(100));
+    let goes_on = Instant::now();
+    cluster.signal(at, libc::SIGCONT);
+    afterwards(cluster, at, reads);
+    let answers = waiting.into_iter().map(|handle| handle.join().expect("a client that ends"));
+    reads.extend(answers.filter_map(|answer| answered(goes_on, answer)));
+}
+
+#[test]
+fn fm_cfg5_paused_or_killed_member_reports_staleness() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader_among(&ALL);
+    let follower = (leader + 1) % ALL.len();
+    let others: Vec<usize> = ALL.into_iter().filter(|at| *at != follower).collect();
+    let writers = Writers::eager(&cluster, &others);
+    writers.more(50);
+    let mut reads = Vec::new();
+    stands_still(&cluster, follower, &mut reads);
+    cluster.kill(follower);
+    writers.more(200);
+    cluster.start(follower);
+    afterwards(&cluster, follower, &mut reads);
+    // Until it has caught up the leader answers for it, which may take all that time.
+    wait_for("reads that the follower answers itself", SOON, || {
+        let sent = Instant::now();
+        reads.extend(answered(sent, read(cluster.host(follower), cluster.token())));
+        (reads.iter().filter(|read| read.age.is_some()).count() > 20).then_some(())
+    })
+    .expect("it catches up");
+    let of_follower = reads.len();
+    // One that led goes on to believe it for a moment.
+    stands_still(&cluster, leader, &mut reads);
+    let ledger = writers.stop();
+
+    for read in &reads {
+        let age = match read.age.as_deref() {
+            None => Duration::ZERO,
+            Some("unknown") => continue,
+            Some(age) => Duration::from_millis(age.parse().expect("milliseconds")),
+        };
+        // An age is told in whole milliseconds, cut off.
+        let since = read.after - age - Duration::from_millis(1);
+        let newest =
+            ledger.0.iter().filter(|line| line.answered < since).filter_map(|line| match line.told {
+                Told::Executed(event) => Some(event),
+                _ => None,
+            });
+        let newest = newest.max().unwrap_or_default();
+        assert!(read.event >= newest, "{read:?} lacks event {newest}, which was acknowledged before");
+    }
+    let own = reads[..of_follower].iter().filter(|read| read.age.is_some()).count();
+    assert!(own > 20 && reads.len() > of_follower, "{own} of {of_follower}, and {}", reads.len());
+    wait_for("its data to be fresh", SOON, || {
+        // It may have been elected while the leader stood still, and says no age then.
+        let age = answered(Instant::now(), read(cluster.host(follower), cluster.token()))?.age;
+        age.map_or(Some(0), |age| age.parse::<u64>().ok()).filter(|age| *age < 1000)
+    })
+    .expect("an age of a moment");
+}

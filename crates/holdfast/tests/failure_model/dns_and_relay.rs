@@ -1,0 +1,86 @@
+//! Names, and apps that listen on IPv4 alone, while the agent is gone: both have a process of their own.
+
+use super::SOON;
+use holdfast_testkit::{Debian, Platform, Role, free_ports, wait_for};
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    path::Path,
+    process::Command,
+    time::Duration,
+};
+
+/// What an instance is told about a name, by its own file and its own tool.
+fn looked_up(platform: &Platform, name: &str) -> String {
+    let instance = platform.running().pop().expect("it runs");
+    let pid = instance.main().pid.to_string();
+    let output = Command::new("nsenter")
+        .args(["--target", &pid, "--mount", "--net", "busybox", "nslookup", name])
+        .output()
+        .expect("nsenter is installed");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn connect(port: u16) -> Option<TcpStream> {
+    let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
+    Some(stream)
+}
+
+/// Asks over a connection, and tells whether the file came.
+fn is_served(mut stream: TcpStream) -> bool {
+    let mut answer = String::new();
+    let sent = stream.write_all(b"GET /hello HTTP/1.0\r\n\r\n");
+    sent.and_then(|()| stream.read_to_string(&mut answer)).is_ok() && answer.ends_with("hello\n")
+}
+
+/// The app looks a name up first of all, as programs do that connect to a database, and ends if it gets no answer.
+const START: &str = r#"#!/bin/busybox sh
+found=$(busybox nslookup web.internal 2>&1)
+case "$found" in *REFUSED* | *"no servers"*) echo "$found"; exit 7;; esac
+exec busybox httpd -f -p 0.0.0.0:8080 -h /www
+"#;
+
+#[test]
+fn fm_g_dns_and_ipv4_only_apps_survive_agent_loss() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let layout = dir.path().join("images");
+    let files = [("/www/hello", "hello\n", 0o644), ("/start", START, 0o755)];
+    let image = Debian { packages: &["busybox-static"], files: &files, config: &[] };
+    image.build(&layout, "web").expect("an image");
+    let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
+    let mut platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
+    platform.start().expect("it starts");
+    let [port] = free_ports().expect("a port");
+    let manifest = format!(
+        r#"schema = 1
+app = "old"
+[image]
+ref = "oci:{}:web"
+[processes.web]
+memory = "32Mi"
+command = ["/start"]
+ports = [{{ name = "http", port = 8080 }}]
+[[routes]]
+mode = "tcp"
+listen = {port}
+process = "web"
+port = "http"
+[deploy]
+stable = "1s"
+attempts = 1
+"#,
+        layout.display()
+    );
+    platform.apply(&manifest).expect("an answer").executed().expect("it is deployed");
+    wait_for("an answer", SOON, || is_served(connect(port)?).then_some(())).expect("an answer");
+    assert!(looked_up(&platform, "web.internal").contains("Name:\tweb.internal"));
+
+    let open = connect(port).expect("a connection");
+    platform.kill_hard(Role::Agent);
+    assert!(looked_up(&platform, "web.internal").contains("Name:\tweb.internal"), "a name without the agent");
+    assert!(is_served(connect(port).expect("a connection")), "a new connection without the agent");
+    platform.start_agent().expect("the agent again");
+    assert!(is_served(open), "a connection that was open before");
+    platform.stop().expect("an orderly end");
+}

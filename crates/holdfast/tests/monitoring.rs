@@ -1,0 +1,382 @@
+//! What operators watch: the figures of every role, the alerts over them, and the dashboard.
+//!
+//! `promtool` (Debian's package `prometheus`) reads them as Prometheus does. A real `up`, with backups,
+//! says which figures there are; rules and dashboard may read no others. Needs root, as agents do.
+
+use holdfast_testkit::{Process, free_ports, get_plain, wait_for};
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::Write,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::{Command, Output, Stdio},
+    time::Duration,
+};
+
+/// How long a wait for something that must happen may take.
+const SOON: Duration = Duration::from_secs(40);
+/// Series of one role of a small installation, at most: a label without a bound shows here.
+const SERIES: usize = 500;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the repository")
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+fn promtool(arguments: &[&str], input: &str) -> Output {
+    let mut child = Command::new("promtool")
+        .args(arguments)
+        .current_dir(root().join("ops/prometheus"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("promtool, of the package prometheus: make setup");
+    child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("it reads");
+    child.wait_with_output().expect("it ends")
+}
+
+fn passes(arguments: &[&str], input: &str) {
+    let output = promtool(arguments, input);
+    let text =
+        [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+    assert!(output.status.success(), "promtool {arguments:?}: {text}");
+}
+
+/// What stands behind `key:` in each line that has it, without quotes.
+fn values<'a>(text: &'a str, key: &str) -> Vec<&'a str> {
+    let of = |line: &'a str| line.trim_start().trim_start_matches("- ").strip_prefix(key)?.strip_prefix(": ");
+    text.lines().filter_map(of).map(|value| value.trim_matches(['"', '\''])).collect()
+}
+
+/// The names of our figures in any text.
+fn names(text: &str) -> BTreeSet<String> {
+    let is_part = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_';
+    let words = text.split(|letter| !is_part(letter));
+    words.filter(|word| word.starts_with("holdfast_")).map(str::to_owned).collect()
+}
+
+/// What tries the rules: once what fires within an hour, once what takes a day.
+const TESTS: [&str; 2] = ["holdfast.rules.test.yml", "holdfast.rules.days.test.yml"];
+
+fn tests_of_rules() -> String {
+    TESTS.map(|name| read(&format!("ops/prometheus/{name}"))).concat()
+}
+
+/// One test of the rules in the form that all of them have: its series, and what is expected when.
+struct Tried<'a> {
+    interval: &'a str,
+    series: &'a str,
+    when: &'a str,
+    alerts: &'a str,
+}
+
+impl<'a> Tried<'a> {
+    fn find(tests: &'a str, name: &str) -> Self {
+        let (_, test) =
+            tests.split_once(&format!("  - name: {name}\n")).unwrap_or_else(|| panic!("no {name}"));
+        let test = test.split("  - name: ").next().expect("the test itself");
+        let cut = |text: &'a str, at: &str| text.split_once(at).unwrap_or_else(|| panic!("{name}: no {at}"));
+        let (interval, rest) = cut(test, "    input_series:\n");
+        let (series, rest) = cut(rest, "    alert_rule_test:\n");
+        let (when, alerts) = cut(rest, "        exp_alerts:");
+        Self { interval, series, when, alerts: alerts.trim_start_matches('\n') }
+    }
+
+    /// Its series with one label more.
+    fn series_of(&self, label: &str, value: &str) -> String {
+        self.series.replace('{', &format!("{{{label}=\"{value}\", "))
+    }
+
+    /// Its alerts with one label more.
+    fn alerts_of(&self, label: &str, value: &str) -> String {
+        let labels = "exp_labels:\n";
+        self.alerts.replace(labels, &format!("{labels}              {label}: {value}\n"))
+    }
+}
+
+fn dashboard() -> Value {
+    serde_json::from_str(&read("ops/grafana/holdfast.json")).expect("JSON")
+}
+
+/// Every expression of the dashboard, by the title of its panel.
+fn expressions() -> Vec<(String, String)> {
+    let panels = dashboard()["panels"].as_array().expect("panels").clone();
+    let of = |panel: &Value| {
+        let title = panel["title"].as_str().expect("a title").to_owned();
+        let targets = panel["targets"].as_array().cloned().unwrap_or_default();
+        let expr = |target: Value| target["expr"].as_str().expect("an expression").to_owned();
+        targets.into_iter().map(expr).map(|expr| (title.clone(), expr)).collect::<Vec<_>>()
+    };
+    panels.iter().flat_map(of).collect()
+}
+
+#[test]
+fn alerts_fire_only_when_expected() {
+    passes(&["check", "config", "prometheus.yml"], "");
+    passes(&["check", "rules", "holdfast.rules.yml"], "");
+    for tests in TESTS {
+        passes(&["test", "rules", tests], "");
+    }
+    let (rules, tests) = (read("ops/prometheus/holdfast.rules.yml"), tests_of_rules());
+    let tried: BTreeSet<&str> = values(&tests, "name").into_iter().collect();
+    let alerts = values(&rules, "alert");
+    assert!(alerts.len() >= 20, "{alerts:?}");
+    for alert in &alerts {
+        for how in ["fires", "is silent"] {
+            assert!(tried.contains(&*format!("{alert} {how}")), "no test in which {alert} {how}");
+        }
+    }
+    for key in ["severity", "summary", "runbook"] {
+        assert_eq!(values(&rules, key).len(), alerts.len(), "each alert has a {key}");
+    }
+    let severities: BTreeSet<&str> = values(&rules, "severity").into_iter().collect();
+    assert_eq!(severities, BTreeSet::from(["critical", "warning"]));
+}
+
+/// Each alert with one cluster that is ill beside one that is well, and with two that are ill: from the tests in which
+/// it fires and is silent, so that no alert can be without this. The clusters' servers have the same addresses.
+#[test]
+fn fm_m1_alerts_distinguish_clusters_in_one_prometheus() {
+    let (rules, file) =
+        (read("ops/prometheus/holdfast.rules.yml"), root().join("ops/prometheus/holdfast.rules.yml"));
+    // As few looks as the alerts of each file need.
+    for (tests, every) in TESTS.iter().zip(["1m", "10m"]) {
+        let tests = read(&format!("ops/prometheus/{tests}"));
+        let mut made =
+            format!("rule_files: [{}]\nevaluation_interval: {every}\ntests:\n", serde_json::json!(file));
+        for alert in values(&rules, "alert") {
+            if tests.contains(&format!("  - name: {alert} fires\n")) {
+                made.push_str(&beside_another_cluster(alert, &tests));
+            }
+        }
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(file.path(), made).expect("written");
+        passes(&["test", "rules", &file.path().display().to_string()], "");
+    }
+}
+
+/// Tests of one alert: a cluster that is ill beside one that is well, by either label, and two that are ill.
+fn beside_another_cluster(alert: &str, tests: &str) -> String {
+    let ill = Tried::find(tests, &format!("{alert} fires"));
+    let well = Tried::find(tests, &format!("{alert} is silent"));
+    assert_eq!(ill.interval, well.interval, "{alert}: both tests have one interval");
+    let test = |name: &str, series: [String; 2], alerts: &str| {
+        let (interval, when, series) = (ill.interval, ill.when, series.concat());
+        let given = format!("  - name: {alert}, {name}\n{interval}    input_series:\n{series}");
+        format!("{given}    alert_rule_test:\n{when}        exp_alerts:\n{alerts}")
+    };
+    let one = |label: &str| {
+        let series = [ill.series_of(label, "prod"), well.series_of(label, "staging")];
+        test(&format!("one ill by {label}"), series, &ill.alerts_of(label, "prod"))
+    };
+    let (label, both) = ("holdfast_cluster", ["prod", "staging"]);
+    let alerts = both.map(|cluster| ill.alerts_of(label, cluster)).concat();
+    [one("cluster"), one(label), test("both ill", both.map(|name| ill.series_of(label, name)), &alerts)]
+        .concat()
+}
+
+#[test]
+fn every_alert_has_a_runbook() {
+    let index = read("docs/runbooks/README.md");
+    for page in values(&read("ops/prometheus/holdfast.rules.yml"), "runbook") {
+        assert!(root().join(page).exists(), "{page} is not there");
+        let name = page.rsplit('/').next().expect("a file");
+        assert!(index.contains(&format!("]({name})")), "docs/runbooks/README.md does not lead to {name}");
+    }
+}
+
+#[test]
+fn single_dashboard_has_valid_expressions() {
+    let dashboard = dashboard();
+    for key in ["uid", "title", "schemaVersion", "panels", "templating", "time", "refresh"] {
+        assert!(!dashboard[key].is_null(), "{key} is missing");
+    }
+    let panels = dashboard["panels"].as_array().expect("panels");
+    let ids: BTreeSet<u64> = panels.iter().filter_map(|panel| panel["id"].as_u64()).collect();
+    assert_eq!(ids.len(), panels.len(), "an id for each panel");
+    let mut rows = Vec::new();
+    for panel in panels {
+        let place: Vec<_> =
+            ["h", "w", "x", "y"].iter().filter_map(|key| panel["gridPos"][key].as_u64()).collect();
+        assert_eq!(place.len(), 4, "{panel}");
+        assert!(place[1] + place[2] <= 24, "wider than the grid: {panel}");
+        if panel["type"] == "row" {
+            rows.push(panel["title"].as_str().expect("a title"));
+        } else {
+            assert!(!panel["description"].as_str().expect("a description").is_empty(), "{panel}");
+            assert!(!panel["targets"].as_array().expect("targets").is_empty(), "{panel}");
+            assert_eq!(panel["datasource"]["uid"], "${datasource}", "any data source can be chosen: {panel}");
+        }
+    }
+    assert_eq!(rows, ["Overview", "Cluster", "Edges", "Agents", "Volumes"]);
+    // As rules, so that the parser of Prometheus reads them.
+    let mut rules = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
+    for (nth, (_, expr)) in expressions().iter().enumerate() {
+        let expr = serde_json::to_string(expr).expect("text");
+        rules.push_str(&format!("      - record: panel:{nth}:value\n        expr: {expr}\n"));
+    }
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(file.path(), rules).expect("written");
+    passes(&["check", "rules", &file.path().display().to_string()], "");
+}
+
+/// A whole Holdfast that backs itself up.
+struct MonitoringFixture {
+    dir: tempfile::TempDir,
+    /// API, TLS, the agent's and the edge's metrics.
+    ports: [u16; 4],
+    up: Option<Process>,
+}
+
+impl MonitoringFixture {
+    fn start() -> Self {
+        let dir = tempfile::Builder::new().prefix("holdfast-watch-").tempdir().expect("a directory");
+        fs::create_dir(dir.path().join("backups")).expect("made");
+        let key = dir.path().join("key");
+        fs::write(&key, "A".repeat(43) + "=").expect("written");
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("private");
+        let mut fixture = Self { dir, ports: free_ports().expect("ports"), up: None };
+        let [api, tls, agent, edge] = fixture.ports.map(|port| format!("127.0.0.1:{port}"));
+        let mut command = fixture.command();
+        command.args(["up", "--data-dir", "data", "--listen", &api, "--tls-listen", &tls]);
+        command.args(["--tcp-address", "127.0.0.1", "--agent-metrics", &agent, "--edge-metrics", &edge]);
+        command.args(["--backup-to", "backups", "--backup-key-file", "key", "--backup-archive", "1s"]);
+        command.args(["--backup-every", "2s", "--backup-drill", "2s"]);
+        fixture.up = Some(Process::start(fixture.dir.path(), "up", &mut command).expect("up starts"));
+        fixture
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
+            command.env_remove(name);
+        }
+        command.current_dir(self.dir.path()).env("HOLDFAST_CONFIG", self.dir.path().join("context.toml"));
+        command
+    }
+
+    /// The figures of server, agent and edge.
+    fn pages(&self) -> Option<[String; 3]> {
+        let [api, _, agent, edge] = self.ports;
+        let page = |port: u16| {
+            let answer = get_plain(&format!("127.0.0.1:{port}"), "/metrics", Duration::from_secs(2)).ok()?;
+            (answer.status == 200).then(|| String::from_utf8_lossy(&answer.body).into_owned())
+        };
+        Some([page(api)?, page(agent)?, page(edge)?])
+    }
+}
+
+impl Drop for MonitoringFixture {
+    fn drop(&mut self) {
+        if let Some(up) = self.up.take() {
+            up.terminate(SOON).ok();
+        }
+        holdfast_testkit::clear_host(self.dir.path()).ok();
+    }
+}
+
+/// The kind of each figure of a page. Every line must belong to one that has its help and its kind before it.
+fn kinds(page: &str) -> BTreeMap<String, String> {
+    let (mut kinds, mut helped) = (BTreeMap::new(), BTreeSet::new());
+    for line in page.lines() {
+        if let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
+            assert!(!help.trim().is_empty() && helped.insert(name.to_owned()), "{line}");
+        } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' '))
+        {
+            assert!(helped.contains(name), "no help before: {line}");
+            assert!(kinds.insert(name.to_owned(), kind.to_owned()).is_none(), "twice: {line}");
+        } else {
+            let name = line.split(['{', ' ']).next().expect("a name");
+            let ends = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
+            let histogram = ends.and_then(|name| kinds.get(name)).is_some_and(|kind| kind == "histogram");
+            assert!(kinds.contains_key(name) || histogram, "no kind before: {line}");
+        }
+    }
+    kinds
+}
+
+/// What the doctor says of a server that is well, and of one that is not there.
+fn the_doctor_looks(fixture: &MonitoringFixture, server: &str) {
+    let look = |server: &str| {
+        let output =
+            fixture.command().args(["doctor", "--json", "--data-dir", "data", "--server", server]).output();
+        let output = output.expect("it runs");
+        let report: Value =
+            serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"));
+        let findings = report["findings"].as_array().expect("findings").clone();
+        let wanting = findings.iter().filter(|finding| finding["verdict"] == "attention");
+        assert!(wanting.clone().all(|finding| finding["next"].is_string()), "each has a command: {report}");
+        let code = i32::from(wanting.count() > 0);
+        assert_eq!((output.status.code(), &report["ok"]), (Some(code), &Value::Bool(code == 0)), "{report}");
+        findings
+    };
+    let verdict = |findings: &[Value], check: &str| {
+        let found = findings.iter().find(|finding| finding["check"] == check);
+        found.map(|finding| finding["verdict"].as_str().expect("a word").to_owned())
+    };
+    let well = look(server);
+    for check in
+        ["programs", "cgroups", "server", "clock", "ready", "token", "members", "nodes", "views", "backups"]
+    {
+        assert_eq!(verdict(&well, check).as_deref(), Some("ok"), "{check}: {well:?}");
+    }
+    let away = look("http://127.0.0.1:1");
+    assert_eq!(verdict(&away, "server").as_deref(), Some("attention"), "{away:?}");
+    let bash = fixture.command().args(["completion", "bash"]).output().expect("it runs");
+    assert!(String::from_utf8_lossy(&bash.stdout).contains("__doctor"), "{bash:?}");
+}
+
+#[test]
+fn rules_and_dashboard_use_exported_metrics() {
+    let fixture = MonitoringFixture::start();
+    let wanted = [
+        "holdfast_backup_age_seconds{",
+        "holdfast_backup_drill_age_seconds{",
+        "holdfast_archive_age_seconds{",
+    ];
+    let pages = wait_for("the figures of all roles, a backup and a drill", SOON, || {
+        // The owner's token is handed over by way of the saved context.
+        let pages = fixture.pages().filter(|_| fixture.dir.path().join("context.toml").exists())?;
+        let leases = pages[0].matches("\nholdfast_lease_age_seconds{").count() == 2;
+        (leases && wanted.iter().all(|name| pages[0].contains(name))).then_some(pages)
+    })
+    .unwrap_or_else(|error| panic!("{error}: {:?}", fixture.pages()));
+    let server = format!("http://127.0.0.1:{}", fixture.ports[0]);
+    let snapshot =
+        fixture.command().args(["cluster", "snapshot", "--server", &server]).output().expect("it runs");
+    assert!(snapshot.status.success(), "{snapshot:?}");
+    the_doctor_looks(&fixture, &server);
+    let mut exported = BTreeSet::new();
+    for page in fixture.pages().into_iter().chain([pages]).flatten() {
+        passes(&["check", "metrics"], &page);
+        for (name, kind) in kinds(&page) {
+            if kind == "histogram" {
+                exported.extend(["_bucket", "_sum", "_count"].map(|end| format!("{name}{end}")));
+            }
+            exported.insert(name);
+        }
+        let series = page.lines().filter(|line| !line.starts_with('#')).count();
+        assert!(series <= SERIES, "{series} series");
+    }
+    // A label, which each line of a server has.
+    let [page, ..] = fixture.pages().expect("it runs");
+    let named = |line: &str| line.starts_with('#') || line.contains("holdfast_cluster=\"");
+    assert!(page.lines().all(named), "{page}");
+    exported.insert("holdfast_cluster".to_owned());
+    let rules = values(&read("ops/prometheus/holdfast.rules.yml"), "alert").len();
+    assert!(rules > 0);
+    let mut read_by: Vec<(String, String)> = expressions();
+    read_by.push(("rules".into(), read("ops/prometheus/holdfast.rules.yml")));
+    read_by.push(("tests of rules".into(), tests_of_rules()));
+    for (where_from, text) in read_by {
+        for name in names(&text) {
+            assert!(exported.contains(&name), "{name} of {where_from} is exported by nobody: {exported:?}");
+        }
+    }
+}

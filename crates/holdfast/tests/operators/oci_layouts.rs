@@ -1,0 +1,79 @@
+//! `oci:PATH` is a path on the server's machine, where the server may be root: what it gives away to those who name one.
+
+use crate::operators::{dropped_connections::image, loopback_cluster::LoopbackCluster};
+use holdfast_testkit::Cli;
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::{PermissionsExt as _, symlink},
+    path::Path,
+};
+
+/// Asks what an image would change.
+fn plan(cluster: &LoopbackCluster, token: &str, image: &str) -> Cli {
+    let text = format!(
+        "schema = 1\napp = \"shop\"\n[image]\nref = \"{image}\"\n[processes.web]\nmemory = \"64Mi\"\n"
+    );
+    fs::write(cluster.dir().join("holdfast.toml"), text).expect("written");
+    cluster.cli(&["apply", "--plan", "--token", token, "--server", &cluster.url(0)])
+}
+
+fn refused(output: Cli, why: &str) -> String {
+    assert!(output.code != 0 && output.stderr.contains(why), "{why}: {output:?}");
+    output.stderr
+}
+
+#[test]
+fn developer_can_use_only_world_accessible_layouts() {
+    let cluster = LoopbackCluster::of(1);
+    let image = image(cluster.dir());
+    let create = ["tokens", "create", "dev", "--role", "developer", "--json", "--server", &cluster.url(0)];
+    let made = cluster.cli(&create).executed().expect("a token").stdout;
+    let made: serde_json::Value = serde_json::from_str(&made).expect("JSON");
+    let developer = made["result"]["secret"].as_str().expect("its secret").to_owned();
+    fs::set_permissions(cluster.dir(), Permissions::from_mode(0o700)).expect("set");
+    plan(&cluster, cluster.token(), &image).executed().expect("an operator names any");
+    let none = image.replace("image:v1", "none");
+    for image in [&image, &none] {
+        let output =
+            refused(plan(&cluster, &developer, image), "that every user of the server's machine can enter");
+        assert!(!output.contains("sha256"), "{output}");
+    }
+    fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).expect("set");
+    // As common tools leave it.
+    let index = cluster.dir().join("image/index.json");
+    fs::set_permissions(&index, Permissions::from_mode(0o600)).expect("set");
+    plan(&cluster, &developer, &image).executed().expect("open to all");
+}
+
+#[test]
+fn reads_only_files_belonging_to_layout() {
+    let cluster = LoopbackCluster::of(1);
+    let image = image(cluster.dir());
+    let try_it = |image: &str, why: &str| refused(plan(&cluster, cluster.token(), image), why);
+    plan(&cluster, cluster.token(), &image).executed().expect("sound");
+    // By a process that has another root, or a file open.
+    let elsewhere = format!("oci:/proc/{}/root{}", std::process::id(), image.trim_start_matches("oci:"));
+    try_it(&elsewhere, "cannot be reached");
+    let blobs = cluster.dir().join("image/blobs/sha256");
+    let index = fs::read_to_string(cluster.dir().join("image/index.json")).expect("an index");
+    let index: serde_json::Value = serde_json::from_str(&index).expect("JSON");
+    let digest = index["manifests"][0]["digest"].as_str().expect("a digest").trim_start_matches("sha256:");
+    let blob = blobs.join(digest);
+    // A link within the layout is fine.
+    fs::rename(&blob, blobs.join("moved")).expect("moved");
+    symlink("moved", &blob).expect("a link");
+    plan(&cluster, cluster.token(), &image).executed().expect("it stays inside");
+    let secret = cluster.dir().join("secret");
+    fs::write(&secret, "hunter2").expect("written");
+    for to in [secret.as_path(), Path::new("../../../secret")] {
+        fs::remove_file(&blob).expect("removed");
+        symlink(to, &blob).expect("a link");
+        let output = try_it(&image, "is a link that leads out of it");
+        // SHA-256 of what it leads to, which tells a short secret.
+        assert!(!output.contains("f52fbd32b2b3b86f"), "{output}");
+    }
+    fs::remove_file(&blob).expect("removed");
+    let made = std::process::Command::new("mkfifo").arg(&blob).status().expect("mkfifo");
+    assert!(made.success());
+    try_it(&image, "is no regular file");
+}

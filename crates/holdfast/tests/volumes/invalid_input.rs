@@ -1,0 +1,87 @@
+//! Bad input: each is refused with its reason, and nothing is lost.
+
+use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, text};
+use holdfast_testkit::{Database, Outcome};
+use std::fs;
+
+const APP: &str = "sqlite";
+
+#[test]
+fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
+    let cluster = VolumeCluster::new(1)?;
+    let numbers = cluster.deploy(Database::Sqlite)?;
+    numbers.ask("select writefile('/data/ballast', randomblob(17 << 20))")?;
+    let (before, manifest) = (cluster.row(APP, "data")?, cluster.manifest(Database::Sqlite, "1"));
+    numbers.take();
+    let with = |name: &str, process: &str, path: &str| {
+        let volume =
+            format!("name = \"{name}\"\nprocess = \"{process}\"\npath = \"{path}\"\nsize = \"16Mi\"");
+        cluster
+            .hosts
+            .apply(&format!("{manifest}[[volumes]]\n{volume}\n[processes.job]\nmemory = \"32Mi\"\n"), &[])
+    };
+
+    assert_refused(&with("inner", "db", "/data/inner")?, &["one volume cannot be in another"]);
+    assert_refused(&with("data", "job", "/data")?, &["a volume has one writer"]);
+    cluster.hosts.wait("its use to be known", || {
+        cluster.run(&["volumes", "list"]).ok().filter(|listed| listed.contains(" MiB ("))
+    })?;
+    assert_refused(&cluster.hosts.apply(&manifest.replace("32Mi", "16Mi"), &[])?, &["are used", "shrink"]);
+    assert_refused(&cluster.volumes(APP, &["grow", "data", "--size", "16Mi"])?, &["shrink"]);
+    assert_refused(&cluster.volumes(APP, &["grow", "data", "--size", "1Ti"])?, &["room"]);
+    assert_refused(&cluster.volumes(APP, &["create", "huge", "--size", "1Ti"])?, &["room"]);
+    assert_refused(&cluster.volumes(APP, &["restore", "data", "--explain"])?, &["no proven"]);
+    assert_refused(&cluster.volumes(APP, &["delete", "data", "--force", "--explain"])?, &["detach"]);
+    assert_refused(
+        &cluster.hosts.cli(&["apps", "delete", APP, "--reason", "a test", "--explain"])?,
+        &["volume"],
+    );
+    numbers.check()?;
+    assert_eq!(numbers.take().failed, 0);
+
+    // A release without the volume takes nothing from it.
+    let (without, _) = manifest.split_once("[[volumes]]").expect("it has a volume");
+    let command = r#"command = ["nc", "-ll", "-p", "5000", "-e", "true"]"#;
+    cluster.hosts.apply(&without.replace("env.RELEASE = \"1\"", command), &[])?.executed()?;
+    cluster.wait_state(APP, "data", "detached")?;
+    assert_refused(&cluster.volumes(APP, &["delete", "data", "--explain"])?, &["no proven", "--force"]);
+    cluster.hosts.apply(&manifest, &[])?.executed()?;
+    let after = cluster.wait_state(APP, "data", "in_use")?;
+    assert_eq!((&after["id"], &after["size"]), (&before["id"], &before["size"]));
+    numbers.wait_written(20)?;
+    numbers.check().map(drop)
+}
+
+#[test]
+fn foreign_backup_requires_key_and_explicit_opt_in() -> Outcome {
+    let other = VolumeCluster::new(1)?;
+    other.deploy(Database::Sqlite)?.ask("create table theirs as select 'of the other cluster'")?;
+    let backup = other.backup(APP)?;
+    let cluster = VolumeCluster::new(1)?;
+    let numbers = cluster.deploy(Database::Sqlite)?;
+    let before = cluster.row(APP, "data")?;
+    numbers.take();
+    let source = ["--repository", text(&backup, "repository")];
+    let assert_fails = |flags: &[&str], why: &str| {
+        let failure =
+            cluster.confirm(APP, &[&["restore", "data"], &source[..], flags].concat()).expect_err(why);
+        assert!(failure.0.contains(why), "{failure}");
+    };
+    let set_password = |password: &str| {
+        fs::write(cluster.password(), password).expect("a file");
+        let (store, file) = (cluster.store().display().to_string(), cluster.password().display().to_string());
+        cluster.run(&["volumes", "store", "set", &store, "--password-file", &file])
+    };
+
+    assert_fails(&[], "was made by cluster");
+    set_password("not the right one")?;
+    assert_fails(&["--foreign"], "password");
+    assert_eq!(cluster.row(APP, "data")?["id"], before["id"]);
+    numbers.check()?;
+    assert_eq!(numbers.take().failed, 0, "the app has noticed nothing");
+
+    set_password(holdfast_testkit::VolumeSite::PASSWORD)?;
+    cluster.restore(APP, &[&source[..], &["--foreign"]].concat())?;
+    assert_eq!(numbers.ask("select * from theirs")?, ["of the other cluster"]);
+    Ok(())
+}

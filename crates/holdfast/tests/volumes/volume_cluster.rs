@@ -1,0 +1,81 @@
+//! What the tests of this binary share. [`holdfast_testkit::VolumeSite`] has the steps, and [`holdfast_testkit::Hosts`] the failures.
+
+use crate::runbooks::page::Machine;
+use holdfast_testkit::{Cli, Hosts, Outcome, VolumeSite};
+use serde_json::Value;
+use std::{
+    ops::{Deref, DerefMut},
+    path::Path,
+    process::Command,
+};
+
+/// A [`VolumeSite`] in a temporary directory.
+pub struct VolumeCluster {
+    site: VolumeSite,
+    _dir: tempfile::TempDir,
+}
+
+impl VolumeCluster {
+    /// So many hosts run, and the backup store is set.
+    pub fn new(hosts: usize) -> Outcome<Self> {
+        Self::with(|binary, dir| VolumeSite::start(binary, dir, hosts))
+    }
+
+    /// One host on this machine's disk, which is faster than one of its own.
+    pub fn without_disk() -> Outcome<Self> {
+        Self::with(|binary, dir| VolumeSite::start_on(Hosts::new(binary, dir, 1)?))
+    }
+
+    fn with(start: impl FnOnce(&Path, &Path) -> Outcome<VolumeSite>) -> Outcome<Self> {
+        let dir = tempfile::Builder::new().prefix("holdfast-volumes-").tempdir().expect("a directory");
+        let site = start(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path())?;
+        Ok(Self { site, _dir: dir })
+    }
+}
+
+impl Deref for VolumeCluster {
+    type Target = VolumeSite;
+
+    fn deref(&self) -> &VolumeSite {
+        &self.site
+    }
+}
+
+impl DerefMut for VolumeCluster {
+    fn deref_mut(&mut self) -> &mut VolumeSite {
+        &mut self.site
+    }
+}
+
+/// Runbooks are typed on host 0.
+impl Machine for VolumeCluster {
+    fn program(&self, program: &str) -> Command {
+        self.hosts.program(0, program)
+    }
+}
+
+/// A field that is a text.
+#[track_caller]
+pub fn text<'a>(row: &'a Value, field: &str) -> &'a str {
+    row[field].as_str().unwrap_or_else(|| panic!("no text {field} in {row}"))
+}
+
+/// A field that is a number or a time.
+#[track_caller]
+pub fn number(row: &Value, field: &str) -> u64 {
+    row[field].as_u64().unwrap_or_else(|| panic!("no number {field} in {row}"))
+}
+
+/// Asserts that a command has failed, and has said each of these.
+#[track_caller]
+pub fn assert_refused(ran: &Cli, words: &[&str]) {
+    let output = format!("{}{}", ran.stdout, ran.stderr);
+    assert!(ran.code != 0, "it was not refused: {output}");
+    assert_says(&output, words);
+}
+
+/// Asserts that a text has each of these.
+#[track_caller]
+pub fn assert_says(output: &str, words: &[&str]) {
+    assert!(words.iter().all(|word| output.contains(word)), "not all of {words:?} in:\n{output}");
+}

@@ -1,0 +1,228 @@
+//! Reservations: no write to a volume ever finds the pool or the host full.
+//!
+//! Images are NOCOW, so a block needs new room at most once after each snapshot: when it is first written. Hence
+//!
+//! ```text
+//! need = what btrfs has allocated + for each writable image (its size − its bytes that are overwritten in place)
+//! ```
+//!
+//! plus an allowance for metadata. Writes move bytes from the second term to the first, and never raise the sum. Only
+//! creating, growing and taking a snapshot do, and each first grows the preallocated file or is refused. The first
+//! term is measured, so it includes what snapshots pin and the dead parts of extents that are partly overwritten.
+//!
+//! A discard would raise the sum: btrfs frees an extent only as a whole, while the hole needs room again. So volumes
+//! are not mounted with `discard`, and are trimmed only under the reservation of a snapshot. After an `fstrim` by
+//! another program, the next measurement grows the pool.
+
+use crate::{
+    btrfs,
+    error::{Context, Error, if_exists},
+    limits,
+    pool::Pool,
+    sys,
+};
+use holdfast_types::ByteSize;
+use std::{
+    fs::{self, File},
+    io,
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
+
+/// What is promised beyond the files of the pool, and the last measurement of those.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    reservations: usize,
+    reserved: u64,
+    measured: Option<(Instant, u64)>,
+}
+
+/// Room for an operation, held until its effect can be measured.
+pub(crate) struct Reservation<'a>(&'a Pool, u64);
+
+/// The sizes from which room follows, in bytes.
+#[derive(Clone, Copy, Debug)]
+struct Budget {
+    need: u64,
+    /// The size of btrfs.
+    capacity: u64,
+    /// The size to which the pool's file may grow.
+    limit: u64,
+}
+
+impl Ledger {
+    pub(crate) fn forget(&mut self) {
+        self.measured = None;
+    }
+
+    pub(crate) fn has_reservations(&self) -> bool {
+        self.reservations > 0
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut ledger = self.0.ledger.lock();
+        ledger.reservations -= 1;
+        ledger.reserved -= self.1;
+        ledger.forget();
+    }
+}
+
+impl Budget {
+    fn new(need: u64, capacity: u64, file: u64, host_free: u64, host_total: u64) -> Self {
+        let floor = limits::HOST_FLOOR.bytes().min(host_total / 10);
+        let limit = file + host_free.saturating_sub(floor);
+        let limit = limit - limit % limits::POOL_STEP.bytes();
+        Self { need, capacity, limit: if limit < limits::POOL_MIN.bytes() { 0 } else { limit.max(capacity) } }
+    }
+
+    /// The bytes of images that can be added, in whole MiB.
+    fn room(self) -> u64 {
+        (self.limit.saturating_sub(self.need) / 9 * 8) & !((1 << 20) - 1)
+    }
+
+    /// The size that the pool must have for images of so many more bytes.
+    fn size_for(self, bytes: u64) -> u64 {
+        let size = self.need + with_metadata(bytes);
+        size.next_multiple_of(limits::POOL_STEP.bytes()).max(limits::POOL_MIN.bytes())
+    }
+}
+
+/// At worst each block of 4 KiB becomes an extent, whose items take about 400 bytes of half-full leaves.
+fn with_metadata(bytes: u64) -> u64 {
+    bytes + bytes / 8
+}
+
+impl Pool {
+    /// The sum of sizes of further volumes that would fit. It does not wait for other calls. Call it regularly: it also
+    /// grows a pool that holds less than it has promised.
+    pub fn room(&self) -> Result<ByteSize, Error> {
+        if let Some(mut ledger) = self.ledger.try_lock_for(Duration::from_millis(100)) {
+            let root = self.attach(&mut ledger)?;
+            let budget = self.budget(&mut ledger, root.as_ref())?;
+            self.last_room.store(budget.room(), Ordering::Relaxed);
+            // Beside an operation, or before the cleaner is done, the measurement is too high.
+            if let Some(root) = root.filter(|_| ledger.measured.is_some() && !ledger.has_reservations())
+                && let size = budget.size_for(0).min(budget.limit)
+                && budget.need > budget.capacity + limits::POOL_STEP.bytes()
+                && size > budget.capacity
+            {
+                self.grow_file(&root, size)?;
+            }
+        }
+        Ok(ByteSize::from_bytes(self.last_room.load(Ordering::Relaxed)))
+    }
+
+    /// Makes room for `bytes` more of images, and the pool itself if there is none. Returns its top directory too.
+    pub(crate) fn reserve(&self, bytes: u64) -> Result<(Reservation<'_>, File), Error> {
+        let mut ledger = self.ledger.lock();
+        let (root, path) = (self.attach(&mut ledger)?, self.layout.root());
+        // Writes never raise the need, so an earlier measurement will do if it says yes. A new one reads all extents.
+        let (is_earlier, mut budget) = (ledger.measured.is_some(), self.budget(&mut ledger, root.as_ref())?);
+        // Keeps sums of absurd sizes from overflowing.
+        let wanted = bytes.min(budget.limit + 1);
+        if is_earlier && budget.size_for(wanted) > budget.capacity {
+            ledger.forget();
+            budget = self.budget(&mut ledger, root.as_ref())?;
+        }
+        if let Some(root) = &root
+            && budget.size_for(wanted) > budget.capacity
+            && ledger.measured.is_none()
+        {
+            let is_clean =
+                || btrfs::wake_cleaner(root).and_then(|()| btrfs::is_cleaning(root)).map(|busy| !busy);
+            sys::wait_until(limits::CLEANER_WAIT, || is_clean().context("sync", &path))?;
+            budget = self.budget(&mut ledger, Some(root))?;
+        }
+        let size = budget.size_for(wanted);
+        let no_room = |available| Error::NoRoom {
+            needed: ByteSize::from_bytes(bytes),
+            available: ByteSize::from_bytes(available),
+        };
+        if size > budget.limit {
+            return Err(no_room(budget.room()));
+        }
+        let grown = match &root {
+            Some(_) if size <= budget.capacity => Ok(()),
+            Some(root) => self.grow_file(root, size),
+            None => {
+                self.unsupported().map_or_else(|| self.make_file(size), |why| Err(Error::Unsupported(why)))
+            }
+        };
+        match grown {
+            // Another writer on the host was faster.
+            Err(Error::Io { error, .. }) if error.kind() == io::ErrorKind::StorageFull => {
+                return Err(no_room(Budget { limit: budget.capacity, ..budget }.room()));
+            }
+            other => other?,
+        }
+        let root = self.attach(&mut ledger)?.ok_or(io::ErrorKind::NotFound).context("open", &path)?;
+        ledger.reservations += 1;
+        ledger.reserved += with_metadata(bytes);
+        Ok((Reservation(self, with_metadata(bytes)), root))
+    }
+
+    fn budget(&self, ledger: &mut Ledger, root: Option<&File>) -> Result<Budget, Error> {
+        let dir = self.layout.nearest();
+        let host = rustix::fs::statvfs(dir).context("inspect", dir)?;
+        let (free, total) = (host.f_bavail * host.f_frsize, host.f_blocks * host.f_frsize);
+        let beyond_files = limits::POOL_SLACK.bytes() + ledger.reserved;
+        let Some(root) = root else { return Ok(Budget::new(beyond_files, 0, 0, free, total)) };
+        let (file, path) = (self.layout.file(), self.layout.root());
+        let need = match ledger.measured {
+            Some((at, need)) if at.elapsed() < Duration::from(limits::MEASUREMENT_AGE) => need,
+            _ => {
+                let is_cleaning = btrfs::is_cleaning(root).context("inspect", &path)?;
+                // What the cleaner has freed counts as allocated until the next commit.
+                btrfs::commit(root).context("sync", &path)?;
+                let need = self.measure(root)?;
+                ledger.measured = (!is_cleaning).then(|| (Instant::now(), need));
+                need
+            }
+        };
+        let pool = rustix::fs::fstatvfs(root).context("inspect", &path)?;
+        let length = fs::metadata(&file).context("inspect", &file)?.len();
+        Ok(Budget::new(need + beyond_files, pool.f_blocks * pool.f_frsize, length, free, total))
+    }
+
+    /// Reads each counter before the one that its bytes move to: a concurrent write is counted twice, not missed.
+    fn measure(&self, root: &File) -> Result<u64, Error> {
+        let mut unwritten = 0;
+        for entry in self.layout.entries()?.into_iter().filter(|entry| entry.is_writable()) {
+            let path = self.layout.image(entry);
+            let of_image = File::open(&path)
+                .and_then(|image| Ok(image.metadata()?.len().saturating_sub(btrfs::bytes_in_place(&image)?)));
+            unwritten += if_exists(of_image).context("measure", &path)?.unwrap_or(0);
+        }
+        let counters = btrfs::counters(root).context("inspect", &self.layout.root())?;
+        let allocated = sys::read_number(&counters.join("bytes_reserved"))?
+            + sys::read_number(&counters.join("bytes_used"))?;
+        // btrfs's own reserve grows with its trees.
+        Ok(allocated + allocated / 64 + with_metadata(unwritten))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn reported_capacity_fits_and_keeps_host_reserve() {
+        for (free, total) in [(400, 512), (1000, 1024), (5000, 100_000), (77_777, 100_000)] {
+            let budget = Budget::new(64 * MIB, 0, 0, free * MIB, total * MIB);
+            let size = budget.size_for(budget.room());
+            assert!(budget.room() > 0 && size <= budget.limit, "{budget:?}");
+            assert!(free * MIB - size >= (total * MIB / 10).min(2048 * MIB), "{budget:?}");
+            assert!(budget.size_for(budget.room() + 2 * MIB) > budget.limit, "{budget:?}");
+        }
+    }
+
+    #[test]
+    fn full_host_reports_only_free_space_in_pool() {
+        assert_eq!(Budget::new(64 * MIB, 0, 0, 200 * MIB, 1000 * MIB).room(), 0);
+        assert_eq!(Budget::new(166 * MIB, 256 * MIB, 256 * MIB, 0, 1000 * MIB).room(), 80 * MIB);
+    }
+}

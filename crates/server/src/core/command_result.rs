@@ -1,0 +1,121 @@
+//! The result of a command, and the channel that returns it.
+
+use holdfast_domain::{Done, Envelope};
+use holdfast_types::EventId;
+use std::{any::Any, sync::Arc};
+use tokio::sync::oneshot;
+
+/// The result of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// Executed and durable.
+    Executed {
+        /// What it created.
+        done: Done,
+        /// Its last event.
+        event: EventId,
+        /// It had been executed before.
+        replayed: bool,
+        /// The events it wrote; empty for a repeated request and for commands without a request id.
+        caused: Vec<Envelope>,
+    },
+    /// Refused by a rule.
+    Refused {
+        /// The problem code.
+        code: String,
+        /// The message.
+        text: String,
+        /// The event that records the refusal; none if the request id was invalid or the command cannot be decided
+        /// yet.
+        event: Option<EventId>,
+        /// It had been refused before.
+        replayed: bool,
+    },
+    /// Certainly not executed.
+    Unavailable {
+        /// The log's disk has no space.
+        storage_full: bool,
+        /// The reason, for people.
+        why: String,
+    },
+    /// The result is unknown until the log answers again.
+    Unknown {
+        /// The reason, for people.
+        why: String,
+    },
+}
+
+impl Answer {
+    /// Why the command was not executed, or may not have been; none if it was.
+    pub fn failure(self) -> Option<String> {
+        match self {
+            Self::Executed { .. } => None,
+            Self::Refused { text: why, .. } | Self::Unavailable { why, .. } | Self::Unknown { why } => {
+                Some(why)
+            }
+        }
+    }
+}
+
+/// Kept alive until the command is answered or dropped.
+pub type Guard = Arc<dyn Any + Send + Sync>;
+
+/// Returns the result to the caller, which may be gone: the log has the result.
+pub(super) struct Responder {
+    // Declared before the sender, so that it is dropped first.
+    guard: Option<Guard>,
+    answer: oneshot::Sender<Answer>,
+}
+
+impl Responder {
+    /// A responder and the receiver of its answer.
+    pub(super) fn new(kept: Option<Guard>) -> (Self, oneshot::Receiver<Answer>) {
+        let (answer, answered) = oneshot::channel();
+        (Self { guard: kept, answer }, answered)
+    }
+
+    /// Releases what was kept, then sends the answer.
+    pub(super) fn respond(self, answer: Answer) {
+        drop(self.guard);
+        let _gone = self.answer.send(answer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use parking_lot::Mutex;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    /// Looks for the answer when it is let go of.
+    struct Looks {
+        answered: Mutex<Option<oneshot::Receiver<Answer>>>,
+        is_first: Arc<AtomicBool>,
+    }
+
+    impl Drop for Looks {
+        fn drop(&mut self) {
+            let mut answered = self.answered.lock().take().expect("it was given one");
+            self.is_first.store(answered.try_recv() == Err(TryRecvError::Empty), Ordering::SeqCst);
+        }
+    }
+
+    /// Has an asker end, and says whether what it kept went before there was an answer, or none for ever.
+    fn goes_first(end: impl FnOnce(Responder)) -> bool {
+        let is_first = Arc::new(AtomicBool::new(false));
+        let looks = Arc::new(Looks { answered: Mutex::new(None), is_first: is_first.clone() });
+        let (responder, answered) = Responder::new(Some(looks.clone()));
+        *looks.answered.lock() = Some(answered);
+        drop(looks);
+        end(responder);
+        is_first.load(Ordering::SeqCst)
+    }
+
+    #[test]
+    fn request_is_no_longer_in_flight_once_answered() {
+        let full = Answer::Unavailable { storage_full: true, why: "no space".to_owned() };
+        assert!(goes_first(|responder| responder.respond(full)));
+        assert!(goes_first(drop), "nobody will ever answer");
+    }
+}

@@ -1,0 +1,205 @@
+//! Restores and deletes volumes. Both are guarded, and their explanations say which writes are lost.
+//!
+//! A confirmation is bound to the texts of its explanation. So they have times, never ages.
+
+use super::{
+    VolumeName, VolumeRef, rooms, store,
+    to_api::{handle, node_name},
+};
+use crate::{
+    http::{GuardedAction, Result, Shown, Write, bound, proof, refused, submission::would_be_refused},
+    resources::nodes,
+};
+use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
+use holdfast_domain::{
+    Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State,
+    volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name},
+};
+use holdfast_types::{Timestamp, VolumeId, volume::Origin};
+use serde_json::json;
+
+const HAS_ONE_WRITER: &str = "one_writer";
+const HAS_PROVEN_COPY: &str = "volume_has_proven_copy";
+
+/// `POST …/volumes/{volume}/restore`
+pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeName) -> Result<GuardedAction> {
+    let (state, request, VolumeName { env, name, replica, id }) = (&write.state, &write.body, volume);
+    let act = format!("volumes restore {}/{}", state.env_label(env.id), replica_name(&name, replica));
+    let from = source(request, write.http.core.cluster_id())?;
+    let to = request.to.as_ref().map(|text| nodes::named(state, text)).transpose()?;
+    let restore = Restore { env: env.id, name, replica, of: id, from, to, size: request.size };
+    let rooms = rooms(&write.http);
+    let planned = restore.plan(state, &rooms).map_err(|rejection| would_be_refused(&rejection));
+    let shown = planned.as_ref().map(|planned| planned.content.clone()).unwrap_or_default();
+    let command =
+        move |confirmed| Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed });
+    Ok(GuardedAction::new(act, planned.map(|planned| restoring(state, &planned)), command))
+}
+
+fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
+    match (request.snapshot, request.backup.clone(), request.repository.clone(), request.foreign) {
+        (None, None, None, false) => Ok(Source::LastProven),
+        (Some(number), None, None, false) => Ok(Source::Snapshot(number)),
+        (None, Some(id), None, false) => Ok(Source::Backup(id)),
+        (None, id, Some(url), is_foreign) => {
+            store::check_url("repository", &url)?;
+            Ok(Source::Repository { url, id, cluster: (!is_foreign).then_some(cluster) })
+        }
+        (.., None, true) => {
+            Err(refused(Code::InvalidRequest, "foreign needs a repository").with_path("foreign"))
+        }
+        _ => {
+            Err(refused(Code::InvalidRequest, "name a snapshot or a backup, not both").with_path("snapshot"))
+        }
+    }
+}
+
+/// What a new volume is filled with.
+fn origin(new: &Restored) -> String {
+    let of = new.as_of.map(|at| format!(" of {at}")).unwrap_or_default();
+    match (&new.origin, &new.source) {
+        (Origin::Empty, _) => "nothing".to_owned(),
+        (Origin::Snapshot { volume, number }, _) => format!("snapshot {number}{of} of {volume}"),
+        (Origin::Backup { id, .. }, Some(backup)) => {
+            format!("backup {id:.8}{of} ({})", if backup.proof.is_some() { "proven" } else { "not proven" })
+        }
+        (Origin::Backup { id, repository, cluster }, None) => {
+            let by = if cluster.is_some() { "if this cluster made it" } else { "whichever cluster made it" };
+            format!("backup {id} in {repository} (not proven), {by}")
+        }
+    }
+}
+
+fn restoring(state: &State, planned: &Restoration) -> Shown {
+    let Restoration { new, loss, abandons, content, .. } = planned;
+    let (name, node) = (replica_name(&new.name, new.replica), node_name(state, new.node));
+    let mut shown = Shown {
+        will: vec![format!("a new volume of {} on {node} is filled from {}", new.size, origin(new))],
+        touches: vec![format!("{}/{name}, and no other volume", state.env_label(new.env))],
+        facts: json!({
+            "volume": name,
+            "restores": origin(new),
+            "node": node,
+            "lost_from": loss.and_then(|loss| loss.from),
+            "lost_to": loss.and_then(|loss| loss.to),
+        }),
+        state: bound(content),
+        ..Shown::default()
+    };
+    shown.will.extend(abandons.map(|id| format!("the failed restore {id} is deleted")));
+    let old = new.replaces.and_then(|id| Some((id, state.volumes.get(id)?)));
+    match old.zip(*loss) {
+        Some(((id, old), loss)) => replacing(state, (id, old), loss, &mut shown),
+        None => shown.will.push(format!("it takes the name {name}, which is free; nothing is lost")),
+    }
+    shown.will.extend(for_process(state, new, &node));
+    shown
+}
+
+/// What a restore means for the process that mounts the volume.
+fn for_process(state: &State, new: &Restored, node: &str) -> Option<String> {
+    let process_of = |name| Some(&state.declared_volume(new.env, name)?.process);
+    let process = process_of(&new.name)?;
+    let own =
+        state.volumes.of_env(new.env).map(|(_, it)| it).filter(|it| {
+            it.is_current() && it.replica == new.replica && process_of(&it.name) == Some(process)
+        });
+    let apart = own.filter(|it| it.name != new.name && it.node != new.node);
+    let apart: Vec<String> = apart.map(|it| it.short_name()).collect();
+    Some(if apart.is_empty() {
+        format!("from then on {process} runs on {node}, with the new volume")
+    } else {
+        format!("{process} is then down until these are restored to {node} too: {}", apart.join(", "))
+    })
+}
+
+/// What a restore means for the volume that has the name.
+fn replacing(state: &State, (id, old): (VolumeId, &Volume), loss: Loss, shown: &mut Shown) {
+    let (name, node) = (old.short_name(), node_name(state, old.node));
+    shown.will.push(format!(
+        "when it is ready it takes the name {name}, and the instance that has the old volume is stopped; if the \
+         restore fails, nothing changes"
+    ));
+    shown.irreversible.push(match (loss.from, loss.to) {
+        (None, _) => "lost: all that was written after that backup, whose time is not known yet".to_owned(),
+        (Some(from), None) => format!("lost: all that was written from {from} until the new volume is ready"),
+        (Some(from), Some(to)) => format!("lost: all that was written from {from} to {to}"),
+    });
+    shown.irreversible.push(format!(
+        "the old volume {id} is fenced for ever: no instance gets it again; it keeps its data and its room on \
+         {node} until you delete it"
+    ));
+    if old.offline.is_none() {
+        let why = format!("{node} is online, and stops the old instance before the new one starts");
+        return shown.invariants.push(proof(HAS_ONE_WRITER, why));
+    }
+    shown.irreversible.push(format!(
+        "{node} cannot be reached and may still be running the old instance: then the app runs twice until {node} \
+         returns, and all that it writes there is lost too"
+    ));
+    let invariant = PARTIAL_VIEW_REMOVES_NOTHING.to_owned();
+    shown.overrides.push(Override { invariant, type_this: format!("{node} is off") });
+}
+
+/// `POST …/volumes/{volume}/delete`
+pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef) -> Result<GuardedAction> {
+    let (state, force, VolumeRef { id, found, .. }) = (&write.state, write.body.force, volume);
+    let shown = Content::of_volume(state, id);
+    let loss = volumes::deletion(state, id, force).map_err(|rejection| would_be_refused(&rejection));
+    let explained = loss.map(|loss| Shown { state: bound(&shown), ..deleting(state, (id, &found), loss) });
+    let command =
+        move |confirmed| Command::Volume(VolumeCommand::Delete { volume: id, force, shown, confirmed });
+    Ok(GuardedAction::new(format!("volumes delete {}", found.label), explained, command))
+}
+
+fn deleting(state: &State, (id, volume): (VolumeId, &Volume), loss: Loss) -> Shown {
+    let (name, node) = (volume.short_name(), node_name(state, volume.node));
+    let when = if volume.offline.is_some() { ", when it is back" } else { "" };
+    let proven = volume.last_proven();
+    let mut shown = Shown {
+        will: vec![format!("{node} removes the volume of {} with its snapshots{when}", volume.size)],
+        touches: vec![format!("{} ({id}), and no other volume", volume.label)],
+        facts: json!({
+            "volume": handle(id, volume),
+            "snapshots": volume.report.snapshots.len(),
+            "backups": volume.report.backups.len(),
+            "last_proven": proven.map(|backup| format!("{:.8} of {}", backup.id, backup.at)),
+            "lost_from": loss.from,
+            "lost_to": loss.to,
+        }),
+        ..Shown::default()
+    };
+    if volume.is_pending {
+        shown.will.push(format!("the restore is abandoned; volume {name} stays as it is"));
+        return shown;
+    }
+    if proven.is_some() || !volume.report.backups.is_empty() {
+        shown.will.push(format!("its backups stay in the store: holdfast volumes restore {id}"));
+    }
+    if volume.is_current() {
+        shown
+            .will
+            .push(format!("a later deploy, rollback or scale that needs {name} gets a new, empty volume"));
+    }
+    shown.irreversible = vec![deleted_writes(loss.from, loss.to), "its snapshots".to_owned()];
+    match proven {
+        Some(backup) => {
+            let why = format!("a backup in {} was restored and checked", backup.repository);
+            shown.invariants.push(proof(HAS_PROVEN_COPY, why));
+        }
+        None => {
+            shown
+                .overrides
+                .push(Override { invariant: HAS_PROVEN_COPY.to_owned(), type_this: format!("lose {name}") });
+        }
+    }
+    shown
+}
+
+fn deleted_writes(from: Option<Timestamp>, to: Option<Timestamp>) -> String {
+    match (from, to) {
+        (None, _) => "lost: all its data, of which there is no proven copy".to_owned(),
+        (Some(from), Some(to)) => format!("lost: all that was written from {from} to {to}"),
+        (Some(from), None) => format!("lost: all that was written after {from}"),
+    }
+}

@@ -1,0 +1,225 @@
+//! Volumes as users see them: their state, how full they are, and what is wrong with them.
+
+use holdfast_api::{VolumeAttachment, VolumeProblem, VolumeRow, VolumeState, proven_copy};
+use holdfast_domain::{Alert, NodeHealth, State, plan::Observed, volumes::Volume};
+use holdfast_types::{
+    DurationMs, EnvId, Name, NodeId, Timestamp, VolumeId, limits,
+    volume::{Condition, DesiredVolume, Origin, Usage},
+};
+
+const DAY_MS: u128 = 24 * 3600 * 1000;
+/// A volume that takes longer than this to fill has no date for it.
+const FORECAST_MS: u128 = 3650 * DAY_MS;
+
+/// What rows are made from.
+pub(crate) struct Rows<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) observed: &'a Observed,
+    pub(crate) now: Timestamp,
+}
+
+/// The names of its app and environment, which may be deleted.
+pub(super) fn place(volume: &Volume) -> Option<(Name, Name)> {
+    let mut parts = volume.label.split('/');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+}
+
+/// The name of a node, or its id if it was removed.
+pub(crate) fn node_name(state: &State, id: NodeId) -> String {
+    state.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.name.to_string())
+}
+
+/// How a command names it: by its id unless it has its name.
+pub(crate) fn handle(id: VolumeId, volume: &Volume) -> String {
+    if volume.is_current() { volume.short_name() } else { id.to_string() }
+}
+
+/// `last proven copy: 6 h old, restored in 41 s`
+fn proven(volume: &Volume, now: Timestamp) -> String {
+    let copy = volume.last_proven().and_then(|backup| proven_copy(backup, now));
+    copy.map_or_else(|| "no proven copy".to_owned(), |copy| format!("last proven copy: {copy}"))
+}
+
+/// Its lifecycle state.
+pub(crate) fn state_of(state: &State, volume: &Volume) -> VolumeState {
+    match (volume.desired, &volume.report.condition) {
+        (DesiredVolume::Deleted, Condition::Deleted) => VolumeState::Deleted,
+        (DesiredVolume::Deleted, _) => VolumeState::Deleting,
+        (DesiredVolume::Fenced, _) => VolumeState::Fenced,
+        (_, Condition::Damaged(_) | Condition::Deleted) => VolumeState::Damaged,
+        _ if volume.offline.is_some() => VolumeState::NodeLost,
+        (_, Condition::Failed(_)) => VolumeState::Failed,
+        (_, Condition::Creating) if volume.origin == Origin::Empty => VolumeState::Creating,
+        (_, Condition::Creating) => VolumeState::Restoring,
+        _ if !volume.instances.is_empty() => VolumeState::InUse,
+        _ if state.declared_volume(volume.env, &volume.name).is_some() => VolumeState::Attached,
+        _ => VolumeState::Detached,
+    }
+}
+
+impl Rows<'_> {
+    /// The volumes of an environment that are still on their nodes.
+    pub(crate) fn of_env(&self, env: EnvId) -> Vec<VolumeRow> {
+        let kept = self.state.volumes.of_env(env).filter(|(_, volume)| !volume.is_gone());
+        let mut rows: Vec<_> = kept.filter_map(|(id, volume)| self.short(id, volume)).collect();
+        rows.sort_by(|one, other| one.name.cmp(&other.name));
+        rows
+    }
+
+    /// How full it is, while the lease of its node lasts. A former leader still has old leases.
+    pub(crate) fn usage(&self, id: VolumeId, volume: &Volume) -> Option<&Usage> {
+        let agent = self.observed.nodes.get(&volume.node)?.agent.as_ref()?;
+        agent.volumes.as_ref()?.usage.get(&id).filter(|_| self.now <= agent.last.plus(self.observed.lease()))
+    }
+
+    /// With all its backups.
+    pub(super) fn full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
+        Some(VolumeRow { backups: volume.report.backups.clone(), ..self.short(id, volume)? })
+    }
+
+    /// With only its newest backup and its newest proven one.
+    pub(super) fn short(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
+        let (state, report, usage) = (self.state, &volume.report, self.usage(id, volume));
+        let (app, env) = place(volume)?;
+        let node_online = state.nodes.get(&volume.node).is_some_and(|it| it.health == NodeHealth::Reachable);
+        let newest = report.backups.last();
+        let newest_proven = report.backups.iter().rfind(|backup| backup.proof.is_some());
+        let backups = newest_proven.filter(|_| newest_proven != newest).into_iter().chain(newest);
+        let declared = state.declared_volume(volume.env, &volume.name).filter(|_| volume.is_current());
+        Some(VolumeRow {
+            id,
+            name: volume.short_name(),
+            app,
+            env,
+            node: node_name(state, volume.node),
+            node_online,
+            state: state_of(state, volume),
+            created: volume.created,
+            size: volume.size,
+            used: usage.map(|usage| usage.used),
+            free: usage.map(|usage| usage.free),
+            growth_per_day: usage.and_then(|usage| usage.growth_per_day),
+            full_at: usage.and_then(|usage| full_at(usage, self.now)),
+            attachment: declared.map(|declared| VolumeAttachment {
+                process: declared.process.clone(),
+                path: declared.path.clone(),
+                instance: state.writer(id),
+            }),
+            activity: usage.and_then(|usage| usage.activity.clone()),
+            policy: volume.backup.clone(),
+            snapshots: report.snapshots.clone(),
+            backups: backups.cloned().collect(),
+            source: volume.source.clone(),
+            replaces: volume.replaces,
+            replaced_by: volume.replaced_by.or_else(|| Some(state.volumes.replacement(id)?.0)),
+            backup_count: report.backups.len(),
+            backup_failure: report.backup_failure.clone(),
+            verify_failure: report.verify_failure.clone(),
+            handover: report.handover,
+            tasks: volume.tasks.clone(),
+            results: report.results.clone(),
+            proven: proven(volume, self.now),
+            problems: self.problems(id, volume),
+        })
+    }
+
+    fn problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
+        if volume.desired != DesiredVolume::Active {
+            return Vec::new();
+        }
+        let (name, report) = (handle(id, volume), &volume.report);
+        let (mut problems, node) = (Vec::new(), node_name(self.state, volume.node));
+        let mut add = |what: String, hint: String| problems.push(VolumeProblem { what, hint });
+        match &report.condition {
+            Condition::Damaged(why) => add(format!("it is damaged: {why}"), restore_hint(&name, volume)),
+            Condition::Deleted => add(format!("it is gone from node {node}"), restore_hint(&name, volume)),
+            Condition::Failed(why) if volume.origin == Origin::Empty => {
+                add(
+                    format!("it cannot be created: {why}"),
+                    format!("fix that on {node}; its agent tries again"),
+                );
+            }
+            Condition::Failed(why) => add(
+                format!("it cannot be restored: {why}"),
+                format!("its agent tries again; to give up: holdfast volumes delete {id}"),
+            ),
+            Condition::Creating | Condition::Ready => {}
+        }
+        if let Some(since) = volume.offline {
+            let way = match volume.last_proven() {
+                _ if volume.is_pending => format!("holdfast volumes delete {id}"),
+                Some(_) => format!("holdfast volumes restore {name} --to NODE"),
+                None => format!("holdfast volumes restore {name} --backup ID --to NODE, if it has a backup"),
+            };
+            let hint = format!("it goes on when the node returns; if that is gone for good: {way}");
+            add(format!("node {node} is offline since {since}"), hint);
+        }
+        if self.is_nearly_full(id, volume) {
+            add("it is nearly full".to_owned(), format!("holdfast volumes grow {name} --size SIZE"));
+        }
+        if let Some(why) = &report.grow_error {
+            let what = format!("it has {} and cannot grow to {}: {why}", report.size, volume.size);
+            add(what, format!("fix that on {node}; its agent tries again"));
+        }
+        if volume.backup.is_some() && !self.state.volumes.stores.contains_key(&volume.org) {
+            add(
+                "it is not backed up: the org has no backup store".into(),
+                "holdfast volumes store set".into(),
+            );
+        }
+        if let Some(failure) = &report.backup_failure {
+            let hint = format!("fix the cause, then: holdfast volumes backup {name}");
+            add(format!("its last backup failed: {}", failure.error), hint);
+        }
+        let prove = format!("holdfast volumes backup {name}, then holdfast volumes verify {name}");
+        if let Some(failure) = &report.verify_failure {
+            add(format!("its last verification failed: {}", failure.error), prove);
+        } else if volume.proof_due().is_some_and(|due| self.now > due) {
+            add("a proven copy is overdue".to_owned(), prove);
+        }
+        problems
+    }
+
+    /// A server without the node's lease goes by the alert.
+    fn is_nearly_full(&self, id: VolumeId, volume: &Volume) -> bool {
+        let Some(Usage { used, free, .. }) = self.usage(id, volume) else {
+            return volume.alerts.contains_key(&Alert::VolumeFull);
+        };
+        let (used, free) = (u128::from(used.bytes()), u128::from(free.bytes()));
+        used > 0 && used * 100 >= (used + free) * u128::from(limits::VOLUME_NEARLY_FULL_PERCENT)
+    }
+}
+
+/// The best copy that there is of a damaged volume.
+fn restore_hint(name: &str, volume: &Volume) -> String {
+    let restore = format!("holdfast volumes restore {name}");
+    match (volume.last_proven(), volume.report.snapshots.last(), volume.report.backups.last()) {
+        (Some(_), ..) => format!("{restore} restores the last proven copy, and keeps this one"),
+        (None, Some(snapshot), _) => format!("{restore} --snapshot {}", snapshot.number),
+        (None, None, Some(backup)) => format!("{restore} --backup {:.8} (not proven)", backup.id),
+        (None, None, None) => {
+            "it has no snapshot and no backup; see docs/runbooks/restore-volume.md".to_owned()
+        }
+    }
+}
+
+fn full_at(usage: &Usage, now: Timestamp) -> Option<Timestamp> {
+    let left = (u128::from(usage.free.bytes()) * DAY_MS).checked_div(usage.growth_per_day?.bytes().into())?;
+    (left <= FORECAST_MS).then(|| now.plus(DurationMs::from_ms(left as u64)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_types::ByteSize;
+
+    #[test]
+    fn only_growing_volume_has_projected_full_date() {
+        let at = |free: u64, growth: Option<u64>| {
+            let (free, growth_per_day) = (ByteSize::from_bytes(free), growth.map(ByteSize::from_bytes));
+            full_at(&Usage { free, growth_per_day, ..Usage::default() }, Timestamp::from_ms(0))
+        };
+        assert_eq!(at(300, Some(200)), Some(Timestamp::from_ms(36 * 3600 * 1000)));
+        assert_eq!([at(300, None), at(300, Some(0)), at(u64::MAX, Some(1))], [None; 3]);
+    }
+}

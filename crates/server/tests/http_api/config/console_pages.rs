@@ -1,0 +1,363 @@
+//! Configuration on the web page, without a browser: what each page shows, what its forms do, and that it says why a
+//! user cannot take a step.
+
+use super::review_fixture::{Desk, org, path, reviewed, set};
+use crate::http_api::{
+    console::{Visitor, hidden},
+    test_server::TestServer,
+};
+use holdfast_api::{
+    ClientWord, EditBody, OpenStepRow, PutBody, StagedWriteRequest, ValuesQuery, WriteRequest,
+    operation::PathParams, routes,
+};
+use holdfast_domain::config::Settings;
+use holdfast_types::ChangeId;
+use reqwest::StatusCode;
+
+/// Why a user cannot take each step of a change.
+async fn steps(desk: &Desk, called: &str, change: ChangeId) -> Vec<(String, Option<String>)> {
+    let view = desk.as_(called).change(&org(), change).await.expect("a change");
+    view.open_steps.into_iter().map(|OpenStepRow { step, why_not }| (step, why_not)).collect()
+}
+
+fn names(steps: &[(String, Option<String>)]) -> Vec<&str> {
+    steps.iter().map(|(step, _)| step.as_str()).collect()
+}
+
+/// The reason for one of the steps.
+fn why<'s>(steps: &'s [(String, Option<String>)], step: &str) -> Option<&'s str> {
+    steps.iter().find(|(name, _)| name == step).expect("it is open").1.as_deref()
+}
+
+async fn written(test_server: &TestServer, at: &str, value: &str) {
+    edited(test_server, "shop", set(at, value)).await;
+}
+
+async fn edited(test_server: &TestServer, namespace: &str, edit: EditBody) {
+    let request = WriteRequest { edits: vec![edit], note: "a <b>test</b>".into(), only_if: Vec::new() };
+    let of: PathParams<'_> = &[&org(), &path(namespace)];
+    test_server.owner().write(routes::VALUES_WRITE, of, test_server.id(), &request).await.expect("written");
+}
+
+#[tokio::test]
+async fn change_lists_available_actions_and_callers_blockers() {
+    let desk = Desk::new().await;
+    let change = desk.draft("ann", vec![set("a", "1")]).await;
+    let own = steps(&desk, "ann", change).await;
+    assert_eq!(own, [("submit".to_owned(), None), ("withdraw".to_owned(), None)]);
+    let looks = steps(&desk, "vic", change).await;
+    assert!(why(&looks, "submit").expect("it only reads").contains("viewer"), "{looks:?}");
+    assert!(why(&looks, "withdraw").is_some(), "{looks:?}");
+
+    desk.as_("ann")
+        .order(routes::CHANGE_SUBMIT, &[&org(), &change], desk.test_server.id())
+        .await
+        .expect("submitted");
+    let own = steps(&desk, "ann", change).await;
+    assert_eq!(names(&own), ["approve", "reject", "publish", "schedule", "withdraw"]);
+    assert!(why(&own, "approve").expect("four eyes").contains("authors cannot approve their own changes"));
+    assert!(why(&own, "publish").expect("too early").contains("it has 0 of 1 approvals"));
+    let other = steps(&desk, "bob", change).await;
+    assert_eq!((why(&other, "approve"), why(&other, "reject")), (None, None));
+    let writes = steps(&desk, "cid", change).await;
+    assert!(why(&writes, "approve").expect("no reviewer").contains("only reviewers"), "{writes:?}");
+
+    desk.approve("bob", change).await.expect("approved");
+    let ready = steps(&desk, "ann", change).await;
+    assert_eq!(names(&ready), ["reject", "publish", "schedule", "withdraw"], "it waits for no approval");
+    assert_eq!(why(&ready, "publish"), None);
+    desk.settings("shop/prod", Settings { approvals: Some(2), ..reviewed() }).await;
+    let again = steps(&desk, "bob", change).await;
+    assert_eq!(why(&again, "approve"), Some("you have done it"));
+    desk.settings("shop/prod", reviewed()).await;
+    desk.publish("bob", change).await.expect("published");
+    assert_eq!(steps(&desk, "ann", change).await, []);
+}
+
+#[tokio::test]
+async fn listed_value_names_namespace_it_shadows() {
+    let desk = Desk::new().await;
+    written(&desk.test_server, "pool", "5").await;
+    written(&desk.test_server, "level", "info").await;
+    let change = desk.submitted("ann", vec![set("pool", "20")]).await;
+    desk.approve("bob", change).await.expect("approved");
+    desk.publish("bob", change).await.expect("published");
+    let of: PathParams<'_> = &[&org(), &path("shop/prod")];
+    let rows = desk.as_("vic").values(of, &ValuesQuery::default()).await.expect("values");
+    let actual: Vec<_> = rows.iter().map(|row| (row.key.as_str(), row.from.as_str(), &row.shadows)).collect();
+    assert_eq!(actual, [("level", "shop", &None), ("pool", "shop/prod", &Some(path("shop")))]);
+    let visitor = Visitor::new(&desk.test_server, "hf_vic").await;
+    let page = visitor.page("/config/shop%2Fprod").await;
+    assert!(page.contains("this namespace, overrides <a href=\"/config/shop\">shop</a>"), "{page}");
+    assert!(!page.contains("/do/"), "a viewer changes nothing");
+    let value = visitor.page("/config/shop%2Fprod/values/pool").await;
+    for expected in ["this holds", "hidden by a nearer one", "version 1", "/events?after="] {
+        assert!(value.contains(expected), "{expected}: {value}");
+    }
+}
+
+#[tokio::test]
+async fn value_deleted_by_ancestor_is_not_reported_as_shadowed() {
+    let desk = Desk::new().await;
+    for at in ["shop/dev", "shop/dev/one"] {
+        desk.namespace(at, Settings::default()).await;
+    }
+    written(&desk.test_server, "level", "info").await;
+    edited(&desk.test_server, "shop/dev", EditBody { put: PutBody::Delete, ..set("level", "") }).await;
+    edited(&desk.test_server, "shop/dev/one", set("level", "debug")).await;
+    let of: PathParams<'_> = &[&org(), &path("shop/dev/one")];
+    let rows = desk.as_("vic").values(of, &ValuesQuery::default()).await.expect("values");
+    assert_eq!(rows.len(), 1);
+    assert_eq!(rows[0].shadows, None, "without it there would be no value: {rows:?}");
+}
+
+#[tokio::test]
+async fn change_is_drafted_reviewed_and_published_via_forms() {
+    let desk = Desk::new().await;
+    let (ann, bob) =
+        (Visitor::new(&desk.test_server, "hf_ann").await, Visitor::new(&desk.test_server, "hf_bob").await);
+    let at = "/config/shop%2Fprod";
+    assert!(!ann.page(at).await.contains("/do/write-value"), "values are reviewed here");
+    let fields = [("namespace", "shop/prod"), ("key", "pool"), ("kind", "number"), ("value", "20")];
+    let (status, text) = ann
+        .send(at, "draft-change", &[&fields[..], &[("title", "<i>more"), ("tags", "db size")]].concat())
+        .await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    let rows = desk
+        .as_("ann")
+        .rows_with(routes::CHANGES, &[&org()], &holdfast_api::ChangesQuery::default())
+        .await
+        .expect("changes");
+    let (change, id) = (format!("/changes/{}", rows[0].id), rows[0].id.to_string());
+    let edited = ann.page(&format!("{change}?edit=pool")).await;
+    assert!(edited.contains("\n20</textarea>") && edited.contains("value=\"db size\""), "{edited}");
+    let one = [("change", id.as_str())];
+    let (status, text) = ann
+        .send(&change, "edit-change", &[&one[..], &[("key", "gone"), ("becomes", "delete")]].concat())
+        .await;
+    assert_eq!(status, StatusCode::NOT_FOUND, "what is nowhere cannot be deleted: {text}");
+    let more = [&one[..], &[("key", "level"), ("kind", "string"), ("value", "debug")]].concat();
+    assert_eq!(ann.send(&change, "edit-change", &more).await.0, StatusCode::OK);
+    assert_eq!(
+        ann.send(&change, "leave-out", &[&one[..], &[("drop", "level")]].concat()).await.0,
+        StatusCode::OK
+    );
+    assert_eq!(ann.send(&change, "submit-change", &one).await.0, StatusCode::OK);
+
+    let own = ann.page(&change).await;
+    assert!(own.contains("authors cannot approve their own changes"), "{own}");
+    assert!(!own.contains("/do/approve-change") && !own.contains("<i>"), "{own}");
+    assert!(
+        !ann.page("/changes").await.contains("id=\"mine\" data-renewed><div"),
+        "her own waits for others"
+    );
+    let waits = bob.page("/changes").await;
+    assert!(waits.contains("Waiting for your approval") && waits.contains("&lt;i&gt;more"), "{waits}");
+    let page = bob.page(&change).await;
+    assert!(
+        page.contains("<title>&lt;i&gt;more · Holdfast</title>"),
+        "a tab says which change it has: {page}"
+    );
+    let [revision, hash] = ["revision", "hash"].map(|name| hidden(&page, "approve-change", name));
+    let other = "0".repeat(64);
+    let stale = [&one[..], &[("revision", "1"), ("hash", other.as_str())]].concat();
+    assert_eq!(bob.send(&change, "approve-change", &stale).await.0, StatusCode::CONFLICT);
+    let seen = [&one[..], &[("revision", revision.as_str()), ("hash", hash.as_str())]].concat();
+    let (status, text) = bob.send(&change, "approve-change", &seen).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    assert!(bob.page(&change).await.contains("<dt>Approved by</dt><dd>bob</dd>"));
+    assert_eq!(bob.send(&change, "publish-change", &one).await.0, StatusCode::OK);
+    assert_eq!(desk.holds("pool").as_deref(), Some("20"));
+    let tagged = bob.page(&format!("{at}?tag=size")).await;
+    assert!(tagged.contains("/values/pool") && tagged.contains("Show all"), "{tagged}");
+    let over = bob.page(&change).await;
+    assert!(over.contains("None: the change is published.") && !over.contains("Changed since"), "{over}");
+}
+
+#[tokio::test]
+async fn shows_approvals_voided_by_another_release() {
+    let desk = Desk::new().await;
+    let [first, second] =
+        [desk.submitted("ann", vec![set("a", "1")]).await, desk.submitted("ann", vec![set("a", "2")]).await];
+    for change in [first, second] {
+        desk.approve("bob", change).await.expect("approved");
+    }
+    desk.publish("bob", first).await.expect("published");
+    let page = Visitor::new(&desk.test_server, "hf_ann").await.page(&format!("/changes/{second}")).await;
+    for expected in [
+        "release 1 moved a: approvals are void",
+        "<dt>Approved by</dt><dd>none</dd>",
+        "Changed since: </strong>now version 1",
+        "values it is based on have changed",
+        "/do/rebase-change",
+    ] {
+        assert!(page.contains(expected), "{expected}: {page}");
+    }
+}
+
+#[tokio::test]
+async fn form_does_not_overwrite_concurrent_write() {
+    let desk = Desk::new().await;
+    written(&desk.test_server, "motd", "first").await;
+    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    let at = "/config/shop/values/motd";
+    let version = hidden(&ann.page(at).await, "write-value", "version");
+    written(&desk.test_server, "motd", "second").await;
+    let fields =
+        [("namespace", "shop"), ("key", "motd"), ("kind", "string"), ("value", "third"), ("note", "why")];
+    let stale = [&fields[..], &[("version", version.as_str())]].concat();
+    let (status, text) = ann.send(at, "write-value", &stale).await;
+    assert_eq!(status, StatusCode::CONFLICT, "{text}");
+    assert!(text.contains("version_conflict") && text.contains("--if-version 1"), "{text}");
+    let version = hidden(&ann.page(at).await, "write-value", "version");
+    let fresh = [&fields[..], &[("version", version.as_str())]].concat();
+    assert_eq!(ann.send(at, "write-value", &fresh).await.0, StatusCode::OK);
+    assert_eq!(desk.holds("motd").as_deref(), Some("third"));
+}
+
+#[tokio::test]
+async fn form_never_clears_value_too_long_to_edit() {
+    let desk = Desk::new().await;
+    written(&desk.test_server, "rules", &"x".repeat(20 << 10)).await;
+    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    let at = "/config/shop/values/rules";
+    let page = ann.page(at).await;
+    assert!(page.contains("holdfast config set shop --from-file rules=FILE"), "{page}");
+    assert!(
+        !page.contains("<textarea") && page.contains("holdfast config set shop --note NOTE --unset rules"),
+        "{page}"
+    );
+    let taken = [("namespace", "shop"), ("key", "rules"), ("becomes", "inherit"), ("note", "old")];
+    assert_eq!(ann.send(at, "write-value", &taken).await.0, StatusCode::OK);
+    assert_eq!(desk.holds("rules"), None);
+}
+
+#[tokio::test]
+async fn form_accepts_large_value() {
+    let desk = Desk::new().await;
+    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    let (at, typed) = ("/config/shop", "é\r\n".repeat(300 << 10));
+    let fields = [("namespace", "shop"), ("key", "rules"), ("kind", "text"), ("value", typed.as_str())];
+    let (status, text) = ann.send(at, "write-value", &[&fields[..], &[("note", "why")]].concat()).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    assert!(text.contains("--from-file rules=FILE") && !text.contains('é'), "{text}");
+    assert_eq!(desk.holds("rules"), Some("é\n".repeat(300 << 10)));
+}
+
+#[tokio::test]
+async fn rejected_form_is_redisplayed_with_input() {
+    let desk = Desk::new().await;
+    written(&desk.test_server, "motd", "first").await;
+    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    let at = "/config/shop/values/motd";
+    let page = ann.page(at).await;
+    let [from, version] = ["from_page", "version"].map(|name| hidden(&page, "write-value", name));
+    assert_eq!(from, at);
+    written(&desk.test_server, "motd", "second").await;
+    let place =
+        [("namespace", "shop"), ("key", "motd"), ("from_page", at), ("becomes", "set"), ("note", "why")];
+    let typed = [("kind", "text"), ("value", "third\r\n<b>"), ("version", version.as_str())];
+    let (status, text) = ann.send(at, "write-value", &[&place[..], &typed].concat()).await;
+    assert_eq!(status, StatusCode::CONFLICT, "{text}");
+    for expected in [
+        "motd is version 2, not version 1",
+        "Write a value: not executed",
+        "<h2 id=\"value-heading\">Value</h2><div><code>second</code>",
+        "\nthird\r\n&lt;b&gt;</textarea>",
+        "<option value=\"text\" selected>",
+    ] {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
+    assert_eq!(hidden(&text, "write-value", "version"), "2", "whoever sends it now has seen the second");
+    let hush = [("kind", "secret"), ("value", "hush hush"), ("version", "1")];
+    let (status, text) = ann.send(at, "write-value", &[&place[..], &hush].concat()).await;
+    assert!(!status.is_success() && !text.contains("hush"), "{status}: {text}");
+    let unfit =
+        [("namespace", "shop"), ("key", "bad key!"), ("kind", "text"), ("value", "a"), ("note", "why")];
+    let (status, text) = ann.send(at, "write-value", &unfit).await;
+    assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
+    assert!(text.contains("key: &quot;bad key!&quot; is not a valid configuration key"), "{text}");
+    assert!(!text.contains("cannot be read"), "{text}");
+}
+
+#[tokio::test]
+async fn release_is_advanced_and_rolled_back_from_its_page() {
+    let desk = Desk::new().await;
+    let (test_server, shop) = (&desk.test_server, path("shop"));
+    written(test_server, "pool", "5").await;
+    let ann = Visitor::new(test_server, "hf_ann").await;
+    let at = "/config/shop/rollout";
+    assert!(ann.page(at).await.contains("No rollout in progress"));
+    let stages = "canary;50%;100%".parse().expect("stages");
+    let request = StagedWriteRequest {
+        edits: vec![set("pool", "9")],
+        note: String::new(),
+        stages,
+        only_if: Vec::new(),
+    };
+    let of: PathParams<'_> = &[&org(), &shop];
+    let receipt = desk
+        .as_("ann")
+        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &request)
+        .await
+        .expect("begun");
+    let word = ClientWord {
+        client: "canary".parse().expect("an id"),
+        event: receipt.event,
+        release: 2,
+        trouble: Some("<slow>".into()),
+        stays: true,
+    };
+    desk.as_("vic").post(routes::CONFIG_CLIENT_HEARD, of, &word).await.expect("heard");
+    let page = ann.page(at).await;
+    for expected in
+        ["<strong>release 2</strong>", "1 of 3", "canary", "&lt;slow&gt;", "holdfast config rollout promote"]
+    {
+        assert!(page.contains(expected), "{expected}: {page}");
+    }
+    assert!(ann.page("/config/shop").await.contains("release 2 is in stage 1 of 3"));
+    let seen = [("namespace", "shop"), ("release", "2"), ("stage", "1")];
+    assert_eq!(ann.send(at, "promote-release", &seen).await.0, StatusCode::OK);
+    assert_eq!(ann.send(at, "promote-release", &seen).await.0, StatusCode::CONFLICT, "one stage, once");
+    let why = [&seen[..], &[("why", "orders fail")]].concat();
+    let (status, text) = ann.send(at, "abort-release", &why).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    assert_eq!(desk.as_("vic").read(routes::CONFIG_ROLLOUT, of).await.expect("an answer").rollout, None);
+    assert_eq!(desk.holds("pool").as_deref(), Some("5"));
+}
+
+#[tokio::test]
+async fn config_pages_are_small_and_escape_markup() {
+    let desk = Desk::new().await;
+    for nth in 0..120 {
+        written(&desk.test_server, &format!("key/{nth}"), "<script>alert(1)</script>").await;
+    }
+    let change = desk.submitted("ann", vec![set("a", "<script>")]).await;
+    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    let pages = [
+        "/config",
+        "/config?search=script",
+        "/config/shop",
+        "/config/shop?search=script",
+        "/config/shop?older=50",
+        "/config/shop/compare?from=1&to=3",
+        "/config/shop/rollout",
+        "/config/shop/rules",
+        "/config/shop/values/key%2F7",
+        "/config/shop/values/none",
+        "/changes",
+        "/changes?all=yes",
+        &format!("/changes/{change}"),
+    ];
+    for path in pages {
+        let text = ann.page(path).await;
+        assert!(text.len() < 100 << 10, "{path}: {} bytes", text.len());
+        assert!(!text.contains("<script>") && !text.contains("<b>"), "{path}: {text}");
+        assert!(!text.contains("style=\"") && !text.contains("onclick"), "{path} has nothing inline");
+        assert!(text.contains("As of event") && text.contains("Command line: "), "{path}");
+    }
+    let of_none = ["/config/none", "/config/none/rollout", "/config/none/rules", "/config/none/values/a"];
+    for missing in of_none.into_iter().chain(["/changes/none"]) {
+        assert_eq!(ann.get(missing).await.status(), StatusCode::NOT_FOUND, "{missing}");
+    }
+}

@@ -1,0 +1,799 @@
+//! The web page over real HTTP, without a browser: who gets in, what a form does, and that a page can do
+//! nothing that the API would not.
+
+use crate::http_api::{
+    logs::{ask, attend},
+    test_server::*,
+};
+use futures_util::StreamExt;
+use holdfast_api::{TokenRole, routes};
+use holdfast_rt::SimDisk;
+use holdfast_types::{EventId, limits};
+use reqwest::{Response, StatusCode};
+use std::collections::BTreeSet;
+
+pub const PAGES: [&str; 13] = [
+    "/",
+    "/apps",
+    "/config",
+    "/changes",
+    "/routes",
+    "/nodes",
+    "/cluster",
+    "/events",
+    "/audit",
+    "/requests",
+    "/views",
+    "/members",
+    "/tokens",
+];
+
+/// A browser that has logged in, as far as the server can tell.
+pub struct Visitor<'a> {
+    test_server: &'a TestServer,
+    pub cookie: String,
+    pub csrf: String,
+}
+
+impl<'a> Visitor<'a> {
+    pub async fn new(test_server: &'a TestServer, secret: &str) -> Self {
+        let answer = log_in(test_server, secret).await;
+        assert_eq!(answer.status(), StatusCode::SEE_OTHER);
+        assert!(!set_cookie(&answer).contains(secret), "the token is in no cookie");
+        Self::of(test_server, &answer)
+    }
+
+    /// Logs in again, so that it may create tokens, users and roles.
+    pub async fn again(self, secret: &str) -> Self {
+        Self::of(self.test_server, &enter(self.test_server, Some(&self), &[("token", secret)]).await)
+    }
+
+    /// The one that an answer lets in.
+    pub fn of(test_server: &'a TestServer, answer: &Response) -> Self {
+        let cookie = set_cookie(answer);
+        assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
+        assert!(!cookie.contains("Domain"), "for the host that was asked only: {cookie}");
+        let cookie = cookie.split(';').next().expect("a pair").to_owned();
+        assert!(cookie.starts_with("holdfast="), "one cookie, whatever somebody logs in with: {cookie}");
+        let csrf = answer.headers()["location"].to_str().expect("text").split('/').nth(2);
+        Self { test_server, cookie, csrf: csrf.expect("a token").to_owned() }
+    }
+
+    /// The path of a page in its session.
+    pub fn path(&self, path: &str) -> String {
+        format!("/s/{}{path}", self.csrf)
+    }
+
+    fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
+        self.test_server.bare(method, &self.path(path)).header("cookie", &self.cookie)
+    }
+
+    /// A call of the API from one of its pages.
+    pub fn api(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
+        let request = self.test_server.bare(method, path).header("cookie", &self.cookie);
+        request.header(routes::CSRF, &self.csrf).header("sec-fetch-site", "same-origin")
+    }
+
+    /// The text of a page with plain links, as the script leaves them.
+    async fn text(&self, answer: Response) -> String {
+        answer.text().await.expect("a page").replace(&self.path(""), "")
+    }
+
+    /// What an open page reads by itself.
+    async fn reads_by_itself(&self, path: &str) -> StatusCode {
+        self.request("GET", path)
+            .header("holdfast-unattended", "true")
+            .send()
+            .await
+            .expect("an answer")
+            .status()
+    }
+
+    async fn log_out(&self) -> Response {
+        self.request("POST", "/logout")
+            .header("sec-fetch-site", "same-origin")
+            .send()
+            .await
+            .expect("an answer")
+    }
+
+    pub async fn get(&self, path: &str) -> Response {
+        self.request("GET", path).header("accept", "text/html").send().await.expect("an answer")
+    }
+
+    /// Whether its session is none any more. A browser would be sent to log in.
+    pub async fn is_out(&self) -> bool {
+        self.request("GET", "/live").send().await.expect("an answer").status() == StatusCode::UNAUTHORIZED
+    }
+
+    pub async fn page(&self, path: &str) -> String {
+        let answer = self.get(path).await;
+        let (status, text) = (answer.status(), self.text(answer).await);
+        assert_eq!(status, StatusCode::OK, "{path}: {text}");
+        text
+    }
+
+    /// Sends a form with what its page gave it.
+    pub async fn send(&self, page: &str, act: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
+        let id = hidden(&self.page(page).await, act, "request_id");
+        self.post(act, &[&[("request_id", id.as_str())], fields].concat()).await
+    }
+
+    pub async fn post(&self, act: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
+        let answer =
+            self.form(act, fields).header("sec-fetch-site", "same-origin").send().await.expect("an answer");
+        (answer.status(), self.text(answer).await)
+    }
+
+    fn form(&self, act: &str, fields: &[(&str, &str)]) -> reqwest::RequestBuilder {
+        let request = self.request("POST", &format!("/do/{act}"));
+        request.header("content-type", "application/x-www-form-urlencoded").body(encoded(fields))
+    }
+}
+
+fn encoded(fields: &[(&str, &str)]) -> String {
+    let part = |text: &str| holdfast_api::routes::fill("/{x}", &[text])[1..].to_owned();
+    let pairs: Vec<String> =
+        fields.iter().map(|(name, value)| format!("{}={}", part(name), part(value))).collect();
+    pairs.join("&")
+}
+
+/// A client that stays where it is sent away.
+pub fn unmoved() -> reqwest::Client {
+    let _installed_before = rustls::crypto::ring::default_provider().install_default();
+    let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+    client.no_proxy().tls_certs_only([]).build().expect("a client")
+}
+
+fn set_cookie(answer: &Response) -> String {
+    answer.headers()["set-cookie"].to_str().expect("text").to_owned()
+}
+
+async fn log_in(test_server: &TestServer, secret: &str) -> Response {
+    enter(test_server, None, &[("token", secret), ("to", "/nodes")]).await
+}
+
+/// Sends the form of a login, from a page of a session if there is one.
+pub async fn enter(
+    test_server: &TestServer,
+    from: Option<&Visitor<'_>>,
+    fields: &[(&str, &str)],
+) -> Response {
+    let (path, cookie) = from.map_or(("/login".to_owned(), ""), |from| (from.path("/login"), &from.cookie));
+    let request =
+        unmoved().post(format!("{}{path}", test_server.url())).header("sec-fetch-site", "same-origin");
+    let request =
+        request.header("content-type", "application/x-www-form-urlencoded").header("cookie", cookie);
+    request.body(encoded(fields)).send().await.expect("an answer")
+}
+
+pub const PASSWORD: &str = "correct horse battery";
+
+/// Adds a member.
+pub async fn member(test_server: &TestServer, called: &str, role: &str) {
+    let member = serde_json::json!({ "name": called, "role": role, "password": PASSWORD }).to_string();
+    let request =
+        test_server.bare("POST", holdfast_api::routes::MEMBERS.path()).bearer_auth(OWNER).body(member);
+    let added =
+        request.header(holdfast_api::routes::IDEMPOTENCY_KEY, test_server.id().to_string()).send().await;
+    assert_eq!(added.expect("an answer").status(), StatusCode::OK);
+}
+
+/// The value of a hidden field of the form of an act.
+pub fn hidden(page: &str, act: &str, name: &str) -> String {
+    let form = page.split("<form ").find(|form| form.contains(&format!("action=\"/do/{act}\"")));
+    let form = form.unwrap_or_else(|| panic!("no form {act} in {page}"));
+    let after = form.split(&format!("name=\"{name}\" value=\"")).nth(1);
+    after.and_then(|rest| rest.split('"').next()).unwrap_or_else(|| panic!("no {name} in {form}")).to_owned()
+}
+
+const PROD: &str = "/apps/shop/prod";
+const SHOP: [(&str, &str); 2] = [("app", "shop"), ("env", "prod")];
+
+#[tokio::test]
+async fn unauthenticated_visit_redirects_and_keeps_return_path() {
+    let test_server = TestServer::start().await;
+    let rejected = [EXPIRED, REVOKED, JOIN, NODE_ONE, "hf_unknown", "", "a\nb"];
+    for secret in rejected {
+        let answer = log_in(&test_server, secret).await;
+        assert!(answer.status().is_client_error(), "{secret:?}: {}", answer.status());
+        assert!(!answer.headers().contains_key("set-cookie"), "{secret:?}");
+    }
+    for path in PAGES {
+        let request = unmoved().get(format!("{}{path}", test_server.url())).header("accept", "text/html");
+        let answer = request.send().await.expect("an answer");
+        assert_eq!(answer.status(), StatusCode::SEE_OTHER, "{path}");
+        assert!(answer.headers()["location"].to_str().expect("text").starts_with("/login?to=%2F"), "{path}");
+    }
+    let posted = test_server.bare("POST", "/do/scale").send().await.expect("an answer");
+    assert!(posted.status().is_client_error(), "{}", posted.status());
+    let live = test_server.bare("GET", "/live").send().await.expect("an answer");
+    assert_eq!(live.status(), StatusCode::UNAUTHORIZED);
+    let answer = log_in(&test_server, OWNER).await;
+    assert_eq!(answer.headers()["location"], Visitor::of(&test_server, &answer).path("/nodes"));
+}
+
+#[tokio::test]
+async fn every_page_is_small_timestamped_and_sets_csp() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/<b>shop:1").await;
+    let instance = test_server.place(ONE).await;
+    let visitor = Visitor::new(&test_server, OWNER).await;
+    let deploy = test_server.core.state().deploys.keys().next().expect("a deploy").to_string();
+    let more = [PROD.to_owned(), format!("{PROD}/deploys/{deploy}"), format!("{PROD}/instances/{instance}")];
+    for path in PAGES.map(str::to_owned).iter().chain(&more) {
+        let answer = visitor.get(path).await;
+        assert_eq!(answer.headers()["x-content-type-options"], "nosniff");
+        assert_eq!(answer.headers()["referrer-policy"], "no-referrer");
+        assert_eq!(answer.headers()["cache-control"], "no-store");
+        let policy = answer.headers()["content-security-policy"].to_str().expect("text").to_owned();
+        assert!(policy.starts_with("default-src 'none'") && policy.contains("frame-ancestors 'none'"));
+        assert!(!policy.contains("unsafe"), "{policy}");
+        let status = answer.status();
+        let text = answer.text().await.expect("a page");
+        // This world's log has no members, and says so.
+        let wanted = if path == "/cluster" { 503 } else { 200 };
+        assert_eq!(status.as_u16(), wanted, "{path}: {text}");
+        assert!(text.len() < 100 << 10, "{path}: {} bytes", text.len());
+        let links = text.split("<a ").chain(text.split("<form ")).skip(1).map(|tag| tag.split('>').next());
+        let is_plain = |tag: &&str| tag.contains("=\"/") && !tag.contains(&visitor.path("/"));
+        assert_eq!(links.flatten().find(is_plain), None, "{path}: it works without a script");
+        assert!(!text.contains("<b>"), "{path} shows what it was given as markup");
+        assert!(!text.contains("style=\"") && !text.contains("onclick"), "{path} has nothing inline");
+        assert!(text.contains("<html lang=\"en\">") && text.contains("href=\"#main\""), "{path}");
+        if path != "/requests" && status.is_success() {
+            assert!(text.contains("As of event"), "{path}: {text}");
+        }
+        let loads: Vec<&str> =
+            text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+        assert_eq!(loads.len(), 3, "{path}");
+        for name in loads {
+            let asset = test_server.bare("GET", &format!("/assets/{name}")).send().await.expect("a file");
+            assert!(asset.headers()["cache-control"].to_str().expect("text").contains("immutable"), "{name}");
+        }
+    }
+    let text = visitor.page(PROD).await;
+    assert!(text.contains("registry.test/&lt;b&gt;shop:1"), "{text}");
+    assert_eq!(visitor.get("/apps/shop/none").await.status(), StatusCode::NOT_FOUND);
+    assert_eq!(visitor.get("/assets/none.css").await.status(), StatusCode::NOT_FOUND);
+}
+
+#[tokio::test]
+async fn first_page_loads_under_100_kb() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    test_server.place(ONE).await;
+    let visitor = Visitor::new(&test_server, OWNER).await;
+    let text = visitor.page("/").await;
+    let mut bytes = text.len();
+    for name in text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()) {
+        bytes += test_server
+            .bare("GET", &format!("/assets/{name}"))
+            .send()
+            .await
+            .expect("a file")
+            .bytes()
+            .await
+            .expect("whole")
+            .len();
+    }
+    assert!(bytes < 100_000, "{bytes} bytes");
+}
+
+#[tokio::test]
+async fn a_form_that_is_sent_twice_runs_once() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let visitor = Visitor::new(&test_server, OWNER).await;
+    let page = visitor.page(PROD).await;
+    let id = hidden(&page, "scale", "request_id");
+    let fields = [&SHOP[..], &[("process", "web"), ("replicas", "5"), ("request_id", &id)]].concat();
+    let (first, second) = tokio::join!(visitor.post("scale", &fields), visitor.post("scale", &fields));
+    for (status, text) in [&first, &second] {
+        assert_eq!(*status, StatusCode::OK, "{text}");
+        assert!(
+            text.contains("scale.set") && text.contains("holdfast scale web=5 --app shop --env prod"),
+            "{text}"
+        );
+        assert!(text.contains(&format!("/requests?id={id}")), "{text}");
+    }
+    let head = test_server.core.head().event;
+    let (status, _) = visitor.post("scale", &fields).await;
+    assert_eq!((status, test_server.core.head().event), (StatusCode::OK, head), "a reload writes nothing");
+    assert_eq!(test_server.core.state().envs[&test_server.env()].scale[&name("web")], 5);
+    let looked = visitor.page(&format!("/requests?id={id}")).await;
+    assert!(looked.contains("executed") && looked.contains(&id), "{looked}");
+}
+
+#[tokio::test]
+async fn rejection_is_shown_verbatim_with_request_outcome() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let visitor = Visitor::new(&test_server, OWNER).await;
+    let head = test_server.core.head().event;
+    let fields = [&SHOP[..], &[("process", "<i>"), ("replicas", "many")]].concat();
+    let (status, text) = visitor.send(PROD, "scale", &fields).await;
+    assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
+    assert!(
+        text.contains("not executed") && text.contains("invalid_request") && !text.contains("<i>"),
+        "{text}"
+    );
+    let fields = [&SHOP[..], &[("process", "none"), ("replicas", "1")]].concat();
+    let (status, text) = visitor.send(PROD, "scale", &fields).await;
+    assert_eq!(status, StatusCode::NOT_FOUND, "{text}");
+    assert!(text.contains("no_such_process"), "{text}");
+    let (status, _) = visitor.send(PROD, "scale", &[("app", "other"), ("env", "x")]).await;
+    assert!(status.is_client_error());
+    assert!(test_server.core.head().event.get() <= head.get() + 1, "but for a verdict nothing is written");
+}
+
+#[tokio::test]
+async fn form_with_unknown_outcome_retries_as_same_request() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let visitor = Visitor::new(&test_server, OWNER).await;
+    let page = visitor.page(PROD).await;
+    let id = hidden(&page, "scale", "request_id");
+    let fields = [&SHOP[..], &[("process", "web"), ("replicas", "5"), ("request_id", &id)]].concat();
+    test_server.log.hold();
+    let ((status, text), ()) = tokio::join!(visitor.post("scale", &fields), async {
+        test_server.until_held().await;
+        test_server.log.fail_held(holdfast_log::AppendError::Unknown);
+    });
+    assert_eq!(status, StatusCode::GATEWAY_TIMEOUT, "{text}");
+    assert_eq!(hidden(&text, "scale", "request_id"), id, "{text}");
+    assert_eq!(hidden(&text, "scale", "replicas"), "5", "{text}");
+}
+
+#[tokio::test]
+async fn rejects_form_from_other_origin_or_session() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let (visitor, other) = (Visitor::new(&test_server, OWNER).await, Visitor::new(&test_server, OWNER).await);
+    let page = visitor.page(PROD).await;
+    let id = hidden(&page, "scale", "request_id");
+    let fields = [&SHOP[..], &[("process", "web"), ("replicas", "7"), ("request_id", &id)]].concat();
+    let head = test_server.core.head().event;
+    let mixed = Visitor { csrf: visitor.csrf.clone(), ..other };
+    assert_eq!(mixed.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED, "another session's token");
+    for headers in [
+        vec![("sec-fetch-site", "cross-site")],
+        vec![("sec-fetch-site", "same-site")],
+        vec![("origin", "http://evil.example")],
+        vec![("origin", "null")],
+        vec![],
+    ] {
+        let request = visitor.form("scale", &fields);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let status = request.send().await.expect("an answer").status();
+        assert_eq!(status, StatusCode::FORBIDDEN, "{headers:?}");
+    }
+    assert_eq!(test_server.core.head().event, head, "nothing was done");
+    let large = "x".repeat(holdfast_console::FORM_BODY + 1);
+    let (status, text) = visitor.post("scale", &[("process", &large)]).await;
+    assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
+    assert!(text.contains("larger than 64Ki") && text.contains("make it shorter"), "{text}");
+}
+
+#[tokio::test]
+async fn viewer_is_read_only() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let viewer = Visitor::new(&test_server, VIEWER).await;
+    let text = viewer.page(PROD).await;
+    assert!(text.contains("read access only") && !text.contains("/do/scale"), "{text}");
+    for path in ["/nodes", "/tokens"] {
+        assert_eq!(viewer.get(path).await.status(), StatusCode::FORBIDDEN, "{path}");
+    }
+    let (head, id) = (test_server.core.head().event, test_server.id().to_string());
+    for act in ["scale", "restart", "rollback", "deploy", "drain", "token", "revoke", "promote", "adopt"] {
+        let fields =
+            [&SHOP[..], &[("process", "web"), ("replicas", "1"), ("node", "one"), ("id", "x")]].concat();
+        let fields =
+            [&fields[..], &[("image", "x"), ("name", "n"), ("role", "owner"), ("request_id", &id)]].concat();
+        let fields = [&fields[..], &[("expires_in", "1h"), ("reason", "why"), ("release", "1")]].concat();
+        let (status, text) = viewer.post(act, &fields).await;
+        assert_eq!(status, StatusCode::FORBIDDEN, "{act}: {text}");
+    }
+    assert_eq!(test_server.core.head().event, head);
+    // Another org's owner sees none of this one's.
+    let foreign = Visitor::new(&test_server, FOREIGN).await;
+    assert_eq!(foreign.get(PROD).await.status(), StatusCode::NOT_FOUND);
+    assert!(!foreign.page("/").await.contains("shop"));
+}
+
+#[tokio::test]
+async fn session_ends_on_token_revocation_timeout_or_logout() {
+    let test_server = TestServer::start().await;
+    let visitor = Visitor::new(&test_server, OWNER).await.again(OWNER).await;
+    let fields = [("name", "short"), ("role", "owner"), ("expires_in", "1h")];
+    let (status, text) = visitor.send("/tokens", "token", &fields).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    let secret =
+        text.split("class=\"secret\">").nth(1).and_then(|rest| rest.split('<').next()).expect("a secret");
+    let short = Visitor::new(&test_server, secret).await;
+    short.page("/").await;
+    test_server.clock.advance(holdfast_types::DurationMs::from_secs(1799));
+    short.page("/").await;
+    visitor.page("/").await;
+    test_server.clock.advance(holdfast_types::DurationMs::from_secs(1799));
+    short.page("/").await;
+    visitor.page("/").await;
+    test_server.clock.advance(holdfast_types::DurationMs::from_secs(10));
+    assert!(short.is_out().await, "the token is over, so its session is");
+    visitor.page("/").await;
+    test_server.clock.advance(limits::SESSION_IDLE);
+    assert!(visitor.is_out().await, "nobody came by");
+    let again = Visitor::new(&test_server, OWNER).await;
+    Visitor { cookie: again.cookie.clone(), ..visitor }.log_out().await;
+    again.page("/").await;
+    again.log_out().await;
+    assert!(again.is_out().await);
+}
+
+#[tokio::test]
+async fn live_stream_signals_each_event_and_ends_with_session() {
+    let test_server = TestServer::start().await;
+    let visitor = Visitor::new(&test_server, VIEWER).await;
+    let head = test_server.core.head().event;
+    let mut pulse = visitor.get(&format!("/live?after={head}")).await;
+    assert_eq!(pulse.headers()["content-type"], "text/event-stream");
+    test_server.apply("registry.test/shop:1").await;
+    let first = soon("a pulse", pulse.chunk()).await.expect("bytes").expect("a line");
+    let text = String::from_utf8_lossy(&first).into_owned();
+    assert!(text.starts_with(&format!("data: {}", EventId::new(head.get() + 1))), "{text}");
+    let token = holdfast_types::TokenId::from_u128(22);
+    test_server.owner().order(routes::TOKEN_REVOKE, &[&token], test_server.id()).await.expect("revoked");
+    soon("the end", async { while let Ok(Some(_)) = pulse.chunk().await {} }).await;
+    assert!(visitor.is_out().await);
+}
+
+#[tokio::test]
+async fn user_logs_in_by_password_acts_by_role_and_logs_out() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    member(&test_server, "ann", "developer").await;
+    let enter =
+        async |password: &str| enter(&test_server, None, &[("name", "ann"), ("password", password)]).await;
+    let wrong = enter("a guess at a password").await;
+    assert_eq!(wrong.status(), StatusCode::UNAUTHORIZED);
+    assert!(!wrong.headers().contains_key("set-cookie"));
+    let entered = enter(PASSWORD).await;
+    assert_eq!(entered.status(), StatusCode::SEE_OTHER);
+    let ann = Visitor::of(&test_server, &entered);
+    assert!(ann.page("/").await.contains("developer in main"));
+    let fields = [&SHOP[..], &[("process", "web"), ("replicas", "4")]].concat();
+    let (status, text) = ann.send(PROD, "scale", &fields).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    assert_eq!(test_server.core.state().envs[&test_server.env()].scale[&name("web")], 4);
+    let id = test_server.id().to_string();
+    let (status, text) = ann.post("drain", &[("node", "one"), ("request_id", &id)]).await;
+    assert_eq!(status, StatusCode::FORBIDDEN, "{text}");
+    ann.log_out().await;
+    assert!(ann.is_out().await);
+}
+
+/// What the forms of a page would do.
+fn acts(page: &str) -> impl Iterator<Item = String> {
+    let after = page.split("action=\"/do/").skip(1);
+    after.map(|rest| rest.split('"').next().unwrap_or_default().to_owned())
+}
+
+#[tokio::test]
+async fn form_visibility_matches_api_permissions() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let password = holdfast_api::Password::new("correct horse battery");
+    let ann =
+        holdfast_api::PersonRequest { name: name("ann"), role: TokenRole::Viewer, password: Some(password) };
+    test_server.owner().write(routes::MEMBER_ADD, &[], test_server.id(), &ann).await.expect("a member");
+    let unseen = format!("/requests?id={}", test_server.id());
+    let mut shown = Vec::new();
+    for role in TokenRole::ALL {
+        let request = holdfast_api::TokenRequest {
+            name: name(role.as_str()),
+            role,
+            org: None,
+            expires_in: holdfast_types::DurationMs::from_secs(3600),
+            scopes: None,
+        };
+        let made = test_server
+            .owner()
+            .write(routes::TOKEN_CREATE, &[], test_server.id(), &request)
+            .await
+            .expect("a token");
+        let secret = made.result.secret.expect("a secret");
+        let visitor = Visitor::new(&test_server, &secret).await.again(&secret).await;
+        let (mut offered, first) = (BTreeSet::new(), visitor.page("/").await);
+        for path in PAGES.into_iter().chain([PROD, unseen.as_str()]) {
+            let answer = visitor.get(path).await;
+            let (status, text) = (answer.status(), visitor.text(answer).await);
+            let leads = !PAGES.contains(&path) || first.contains(&format!("href=\"{path}\""));
+            let opens = status != StatusCode::FORBIDDEN;
+            assert_eq!(leads, opens, "{role}: the menu leads to {path}, which is {status}");
+            offered.extend(acts(&text));
+        }
+        shown.push((role, visitor, offered));
+    }
+    let all = shown[0].2.clone();
+    assert!(all.len() >= 16, "{all:?}");
+    assert!(shown.iter().all(|(_, _, offered)| offered.is_subset(&all)), "an owner may do everything");
+    for (role, visitor, offered) in &shown {
+        // The target does not exist, so nothing is executed for any caller.
+        let id = test_server.id().to_string();
+        let places = ["app", "env", "node", "id", "name"].map(|place| (place, "none"));
+        let fields = [&places[..], &[("request_id", &id)]].concat();
+        for act in &all {
+            let (status, text) = visitor.post(act, &fields).await;
+            let refused = status == StatusCode::FORBIDDEN && text.contains("may not do this; it takes");
+            assert_eq!(refused, !offered.contains(act), "{role}: {act} is {status}: {text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn audit_page_lists_and_filters_attempts() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let executed = test_server.apply("registry.test/shop:1").await.request_id;
+    let (status, _) = problem(test_server.bare("POST", holdfast_api::routes::TOKENS.path())).await;
+    assert_eq!(status, 401);
+    let visitor = Visitor::new(&test_server, OWNER).await;
+    let all = visitor.page("/audit").await;
+    for part in [
+        "denied",
+        &executed.to_string(),
+        "POST /v1/tokens",
+        "nobody",
+        "<td>ok</td>",
+        "holdfast audit --limit 30",
+    ] {
+        assert!(all.contains(part), "{part}: {all}");
+    }
+    let denied = visitor.page("/audit?type=denied&outcome=&actor=nobody&since=1h").await;
+    assert!(denied.contains("POST /v1/tokens") && !denied.contains(&executed.to_string()), "{denied}");
+    assert!(denied.contains("holdfast audit --limit 30 --type denied --actor nobody --since 1h"), "{denied}");
+    let none = visitor.page("/audit?type=abandoned").await;
+    assert!(none.contains("no match"), "{none}");
+    let first = visitor.page("/audit?from=beginning").await;
+    assert!(
+        first.find("POST /v1/tokens") > first.find(&executed.to_string()),
+        "in the order of the log: {first}"
+    );
+    let answer = visitor.get("/audit?since=yesterday").await;
+    assert_eq!(answer.status(), StatusCode::BAD_REQUEST);
+    let viewer = Visitor::new(&test_server, VIEWER).await;
+    assert_eq!(viewer.get("/audit").await.status(), StatusCode::FORBIDDEN);
+    assert!(!viewer.page("/").await.contains("href=\"/audit\""));
+}
+
+#[tokio::test]
+async fn user_management_and_self_service_forms_work() {
+    let test_server = TestServer::start().await;
+    let owner = Visitor::new(&test_server, OWNER).await.again(OWNER).await;
+    let (long, longer) = (" a long password ", "a much longer password");
+    let ann = [("name", "ann"), ("role", "viewer"), ("password", long)];
+    let (status, text) = owner.send("/members", "add-member", &ann).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    assert!(text.contains("holdfast members create ann --role viewer") && !text.contains(long), "{text}");
+    let enter = async |password: &str| {
+        let fields = [("name", "ann"), ("password", password)];
+        let first = Some(enter(&test_server, None, &fields).await)
+            .filter(|answer| answer.status().is_redirection())?;
+        Some(Visitor::of(
+            &test_server,
+            &enter(&test_server, Some(&Visitor::of(&test_server, &first)), &fields).await,
+        ))
+    };
+    let visitor = enter(long).await.expect("blanks and all");
+    let page = visitor.page("/members").await;
+    assert!(page.contains("as ann, with a password") && page.contains("cannot list other users"), "{page}");
+    assert!(!page.contains("/do/add-member") && !page.contains(">auditor</option>"), "{page}");
+    let token = [("name", "own"), ("role", "viewer"), ("expires_in", "1h"), ("member", "ann")];
+    let (status, text) = visitor.send("/members", "own-token", &token).await;
+    assert!(status == StatusCode::OK && text.contains("class=\"secret\">"), "{text}");
+    let change = [("current", long), ("password", longer)];
+    let (status, text) = visitor.send("/members", "own-password", &change).await;
+    assert!(status == StatusCode::OK && !text.contains(longer), "{text}");
+    assert!(visitor.is_out().await, "the old password opened it");
+    assert!(enter(long).await.is_none());
+    let visitor = enter(longer).await.expect("the new one");
+    let (status, text) = owner.send("/members", "set-role", &[("name", "ann"), ("role", "auditor")]).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    assert!(visitor.page("/audit").await.contains("Requests, newest first"));
+    let service = [
+        ("name", "ci"),
+        ("role", "operator"),
+        ("scopes", "confirm:cluster.promote  confirm:cluster.fence"),
+        ("expires_in", "1h"),
+    ];
+    let (status, text) = owner.send("/members", "service", &service).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    let page = owner.page("/members").await;
+    assert!(page.contains("confirm:cluster.fence") && page.contains("confirm:cluster.promote"), "{page}");
+    let (status, text) = owner.send("/members", "remove-member", &[("name", "ann")]).await;
+    assert_eq!(status, StatusCode::OK, "{text}");
+    assert!(visitor.is_out().await);
+}
+
+#[tokio::test]
+async fn browser_has_one_session_across_credentials() {
+    let test_server = TestServer::start().await;
+    member(&test_server, "ann", "developer").await;
+    let bearer = Visitor::new(&test_server, VIEWER).await;
+    let failed = enter(&test_server, Some(&bearer), &[("name", "ann"), ("password", "a guess at it")]).await;
+    assert_eq!(failed.status(), StatusCode::UNAUTHORIZED);
+    assert!(bearer.page("/").await.contains("viewer in main"), "a login that failed ends nothing");
+    let ann = [("name", "ann"), ("password", PASSWORD)];
+    let ann = Visitor::of(&test_server, &enter(&test_server, Some(&bearer), &ann).await);
+    assert!(bearer.is_out().await, "the login of another took its place");
+    assert!(ann.page("/").await.contains("developer in main"));
+    let owner = Visitor::of(&test_server, &enter(&test_server, Some(&ann), &[("token", OWNER)]).await);
+    assert!(ann.is_out().await, "and so the other way round");
+    assert!(owner.page("/").await.contains("owner in main"));
+    let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
+    let login = owner.api("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
+    assert!(login.status().is_success() && owner.is_out().await, "a login of the API too");
+    // The session of a token is one for the API as well.
+    let owner = Visitor::new(&test_server, OWNER).await;
+    let apply = owner
+        .api("POST", "/v1/orgs/main/apply")
+        .header(routes::IDEMPOTENCY_KEY, test_server.id().to_string());
+    let applied = apply.json(&shop("registry.test/shop:1")).send().await.expect("an answer");
+    assert_eq!(applied.status(), StatusCode::OK);
+    // A cross-site request cannot log a user out.
+    let foreign = test_server.bare("POST", "/logout").header("sec-fetch-site", "cross-site");
+    let foreign = foreign.send().await.expect("an answer");
+    assert_eq!(foreign.status(), StatusCode::FORBIDDEN);
+    assert!(!foreign.headers().contains_key("set-cookie"));
+}
+
+#[tokio::test]
+async fn open_page_does_not_prevent_idle_timeout() {
+    let test_server = TestServer::start().await;
+    member(&test_server, "ann", "developer").await;
+    let entered = enter(&test_server, None, &[("name", "ann"), ("password", PASSWORD)]).await;
+    let (ann, bearer) = (Visitor::of(&test_server, &entered), Visitor::new(&test_server, VIEWER).await);
+    let step = holdfast_types::DurationMs::from_secs(300);
+    let open_for = async |half_hours: u64| {
+        for _ in 0..half_hours * (limits::SESSION_IDLE.as_ms() / step.as_ms()) - 1 {
+            test_server.clock.advance(step);
+            for visitor in [&ann, &bearer] {
+                assert_eq!(visitor.reads_by_itself("/").await, StatusCode::OK);
+                assert_eq!(visitor.get("/live").await.status(), StatusCode::OK);
+            }
+        }
+    };
+    open_for(1).await;
+    ann.page("/").await;
+    bearer.page("/").await;
+    open_for(1).await;
+    test_server.clock.advance(step);
+    assert!(ann.is_out().await && bearer.is_out().await, "pages that are open are no visit");
+    let why = unmoved()
+        .get(test_server.url() + &ann.path("/"))
+        .header("cookie", &ann.cookie)
+        .header("accept", "text/html");
+    let why = why.send().await.expect("an answer").headers()["location"].to_str().expect("text").to_owned();
+    assert!(why.contains("Your%20session%20has%20ended"), "{why}");
+}
+
+#[tokio::test]
+async fn followed_log_ends_with_readers_session() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let instance = test_server.place(ONE).await;
+    let mut messages = attend(&test_server).await;
+    let visitor = Visitor::new(&test_server, OWNER).await;
+    let path = format!("/instances/{instance}/log?tail=1&follow=true");
+    let (log, wish) = tokio::join!(visitor.get(&path), async {
+        let wish = ask(&mut messages).await;
+        let (line, lines) = tokio::sync::mpsc::channel::<&'static str>(1);
+        line.send("before\n").await.expect("room");
+        let lines = futures_util::stream::unfold(lines, |mut lines| async move {
+            let line = lines.recv().await?;
+            Some((bytes::Bytes::from(line), lines))
+        });
+        let agent = test_server.node(NODE_ONE);
+        let upload = tokio::spawn(async move { agent.answer_logs(wish.ask, lines.boxed()).await });
+        (line, upload)
+    });
+    let (line, upload) = wish;
+    let mut log = log;
+    assert_eq!(log.status(), StatusCode::OK);
+    let first = soon("a line", log.chunk()).await.expect("bytes").expect("a line");
+    assert_eq!(&first[..], b"before\n");
+    visitor.log_out().await;
+    let _nobody_reads = line.send("after\n").await;
+    let rest = soon("the end", async {
+        let mut rest = Vec::new();
+        while let Ok(Some(piece)) = log.chunk().await {
+            rest.extend_from_slice(&piece);
+        }
+        rest
+    })
+    .await;
+    assert_eq!(String::from_utf8_lossy(&rest), "", "nothing is shown after the logout");
+    drop(line);
+    let _ended = soon("the upload", upload).await.expect("no panic");
+}
+
+#[tokio::test]
+async fn login_does_not_redirect_off_host() {
+    let test_server = TestServer::start().await;
+    let host = format!("holdfast.localhost:{}", test_server.address.port());
+    let request = unmoved().post(format!("{}/login", test_server.url())).header("host", &host);
+    let request = request.header("content-type", "application/x-www-form-urlencoded");
+    let request = request.header("origin", format!("http://{host}"));
+    let answer = request.body(encoded(&[("token", OWNER), ("to", "/\t/evil.example")])).send().await;
+    let answer = answer.expect("an answer");
+    assert_eq!(answer.status(), StatusCode::SEE_OTHER);
+    assert_eq!(
+        answer.headers()["location"],
+        Visitor::of(&test_server, &answer).path("/"),
+        "no way to another server"
+    );
+    Visitor::of(&test_server, &answer).page("/").await;
+    let form = test_server.bare("GET", "/login?to=/%09/evil.example").send().await.expect("a page");
+    let form = form.text().await.expect("text");
+    assert!(form.contains("name=\"to\" value=\"/\"") && !form.contains("evil"), "{form}");
+}
+
+#[tokio::test]
+async fn web_only_responses_are_audited_like_api_responses() {
+    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    test_server.apply("registry.test/shop:1").await;
+    member(&test_server, "ann", "viewer").await;
+    let owner = Visitor::new(&test_server, OWNER).await;
+    for secret in ["hf_unknown", EXPIRED] {
+        assert_eq!(log_in(&test_server, secret).await.status(), StatusCode::UNAUTHORIZED);
+    }
+    let password = [("name", "ann"), ("password", PASSWORD)];
+    assert_eq!(enter(&test_server, None, &password).await.status(), StatusCode::SEE_OTHER);
+    let fields = [&SHOP[..], &[("process", "web"), ("replicas", "3")]].concat();
+    let elsewhere = owner.form("scale", &fields);
+    let elsewhere = elsewhere.header("sec-fetch-site", "cross-site").send().await.expect("an answer");
+    assert_eq!(elsewhere.status(), StatusCode::FORBIDDEN);
+    let stranger = Visitor {
+        test_server: &test_server,
+        cookie: "holdfast=hf_none".to_owned(),
+        csrf: owner.csrf.clone(),
+    };
+    assert_eq!(stranger.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED);
+    let mistyped = [("explained", "yes"), ("confirm", "act_1"), ("typed", "shop/beta")];
+    let (status, page) = owner.send(PROD, "delete-env", &[&SHOP[..], &mistyped].concat()).await;
+    assert!(status.is_client_error() && page.contains("nothing was sent"), "{page}");
+    assert!(!page.contains("has the outcome"), "{page}");
+    assert!(owner.log_out().await.status().is_success(), "the page after it");
+
+    let rows = test_server
+        .owner()
+        .read_with(routes::AUDIT, &[], &holdfast_api::AuditQuery::default())
+        .await
+        .expect("a page")
+        .rows;
+    let actual: Vec<(&str, &str, &str, Option<&str>)> = rows
+        .iter()
+        .filter(|row| row.act.is_none())
+        .map(|row| (row.kind.as_str(), row.actor.as_str(), row.request.path.as_str(), row.code.as_deref()))
+        .collect();
+    let token = |id| holdfast_types::TokenId::from_u128(id).to_string();
+    let (bearer, expired) = (token(21), token(24));
+    let ann = test_server.core.state().person_names[&name("ann")].to_string();
+    let stranger = (Some("unauthenticated"), Some("forbidden"));
+    assert_eq!(
+        actual,
+        [
+            ("executed", bearer.as_str(), "/login", None),
+            ("denied", "nobody", "/login", stranger.0),
+            ("denied", expired.as_str(), "/login", stranger.0),
+            ("executed", ann.as_str(), holdfast_api::routes::LOGIN.path(), None),
+            ("denied", "nobody", "/do/scale", stranger.1),
+            ("denied", "nobody", "/do/scale", stranger.0),
+            ("refused", bearer.as_str(), "/do/delete-env", Some("acknowledgement_required")),
+            ("executed", bearer.as_str(), "/logout", None),
+        ],
+        "{rows:#?}"
+    );
+    let text = format!("{rows:?}");
+    assert!(!text.contains(OWNER) && !text.contains("hf_unknown") && !text.contains(&owner.csrf), "{text}");
+}

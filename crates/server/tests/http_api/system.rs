@@ -1,0 +1,141 @@
+//! The server about itself.
+
+use crate::http_api::test_server::*;
+use holdfast_api::{Code, routes};
+use std::{fs, path::Path};
+
+#[tokio::test]
+async fn rebuilt_view_equals_live_view() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let instance = test_server.place(ONE).await;
+    let views = test_server.owner().rows(routes::VIEWS, &[]).await.expect("views");
+    assert!(views.len() == 2 && views.iter().all(|view| view.quarantined.is_none()), "{views:?}");
+    for view in views {
+        let rebuilt = test_server.owner().start(routes::VIEW_REBUILD, &[&view.name]).await.expect("rebuilt");
+        assert!(rebuilt.equal && rebuilt.events > 10, "{rebuilt:?}");
+        assert_eq!(rebuilt.before, rebuilt.after);
+    }
+    let missing =
+        test_server.owner().start(routes::VIEW_REBUILD, &[&"nothing"]).await.expect_err("no such view");
+    assert_eq!(missing.code(), Some(Code::NotFound));
+    assert!(test_server.core.state().instances.contains_key(&instance));
+}
+
+#[tokio::test]
+async fn health_version_and_whoami_identify_server_and_caller() {
+    let test_server = TestServer::start().await;
+    let ready = test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
+    assert!(ready.ready && ready.reason.is_none());
+    assert_eq!((ready.role.as_str(), ready.epoch.get()), ("leader", 1));
+    assert_eq!(
+        test_server.owner().read(routes::VERSION, &[]).await.expect("a version").cluster,
+        "test-cluster"
+    );
+    let live = test_server.bare("GET", routes::HEALTH_LIVE.path()).send().await.expect("an answer");
+    assert_eq!(live.status(), 200);
+    let who = test_server.client(FOREIGN).read(routes::WHOAMI, &[]).await.expect("known");
+    assert_eq!((who.org, who.expires), (Some(name("other")), None));
+}
+
+#[tokio::test]
+async fn metrics_use_prometheus_text_format() {
+    let test_server = TestServer::start().await;
+    test_server.apply("registry.test/shop:1").await;
+    let text = test_server.figures().await;
+    let mut kinds = std::collections::BTreeSet::new();
+    for line in text.lines() {
+        if let Some(kind) = line.strip_prefix("# TYPE ") {
+            assert!(kinds.insert(kind.split(' ').next().expect("a name").to_owned()), "{line} twice");
+        }
+        if line.starts_with('#') {
+            continue;
+        }
+        let (name, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("{line}"));
+        value.parse::<f64>().unwrap_or_else(|_| panic!("{line}"));
+        let name = name.split('{').next().expect("a name");
+        let of = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
+        assert!(kinds.contains(name) || of.is_some_and(|of| kinds.contains(of)), "{line} has no type");
+    }
+    let head = test_server.core.head().event;
+    assert!(text.contains(&format!("\nholdfast_log_head_event {head}\n")), "{text}");
+    let applied =
+        "holdfast_http_requests_total{method=\"POST\",path=\"/v1/orgs/{org}/apply\",status=\"200\"} 1";
+    assert!(text.contains(applied), "{text}");
+    assert!(!text.contains("shop"), "figures are open to all and name nobody's things");
+    for line in [
+        "holdfast_leads 1",
+        "holdfast_leader_changes_total 1",
+        "holdfast_instances{state=\"allocated\"} 0",
+        "holdfast_deploys{state=\"failed\"} 0",
+        "holdfast_deploy_overdue_seconds 0",
+        "holdfast_commands_total{outcome=\"executed\"} 1",
+        "holdfast_nodes{state=\"active\",health=\"reachable\"} 2",
+    ] {
+        assert!(text.contains(&format!("\n{line}\n")), "{line}: {text}");
+    }
+    // An agent and an edge on one node, an agent on the other; none has made contact yet.
+    assert_eq!(text.matches("\nholdfast_lease_age_seconds{").count(), 3, "{text}");
+}
+
+/// Arbitrary requests add no metric lines beyond those of the declared routes.
+#[tokio::test]
+async fn requests_do_not_grow_metric_cardinality() {
+    let test_server = TestServer::start().await;
+    let lines = async || {
+        let text = test_server.figures().await;
+        text.lines().filter(|line| !line.starts_with('#')).count()
+    };
+    lines().await;
+    let before = lines().await;
+    for nth in 0..200 {
+        for method in ["GET", "POST", "DELETE", "PUT", "BREW"] {
+            let request =
+                test_server.bare(method, &format!("/v1/nothing-{nth}?x={nth}")).bearer_auth("hf_nobody");
+            request.send().await.expect("an answer");
+        }
+        let path = format!("/v1/orgs/org-{nth}/apps/app-{nth}/envs/env-{nth}");
+        test_server.bare("GET", &path).bearer_auth(OWNER).send().await.expect("an answer");
+    }
+    let after = lines().await;
+    assert!(after <= before + 12, "{before} lines before, {after} after a thousand requests");
+}
+
+/// `UPDATE_OPENAPI=1` writes the copy anew.
+#[tokio::test]
+async fn documented_api_spec_matches_served_spec() {
+    let test_server = TestServer::start().await;
+    let served = test_server
+        .bare("GET", routes::OPENAPI.path())
+        .send()
+        .await
+        .expect("an answer")
+        .text()
+        .await
+        .expect("text");
+    let served: serde_json::Value = serde_json::from_str(&served).expect("JSON");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
+    if std::env::var_os("UPDATE_OPENAPI").is_some() {
+        let text = serde_json::to_string_pretty(&served).expect("JSON");
+        fs::write(&path, text + "\n").expect("docs can be written");
+    }
+    let copy = fs::read_to_string(&path).expect("docs/openapi.json; UPDATE_OPENAPI=1 makes it");
+    let copy: serde_json::Value = serde_json::from_str(&copy).expect("JSON");
+    assert!(copy == served, "docs/openapi.json is not what is served; UPDATE_OPENAPI=1 writes it anew");
+}
+
+#[tokio::test]
+async fn every_api_spec_path_has_a_handler() {
+    let test_server = TestServer::start().await;
+    for path in routes::ALL.iter().map(|operation| operation.path) {
+        let response = test_server.bare("OPTIONS", path).send().await.expect("an answer");
+        // An unmounted path is not found; a mounted one names its allowed methods.
+        assert_eq!(response.status(), 405, "{path}");
+        let allow = response.headers()["allow"].to_str().expect("text").to_owned();
+        for method in allow.split(", ") {
+            let request = test_server.bare(method, path).bearer_auth("hf_nobody");
+            let status = request.send().await.expect("an answer").status();
+            assert!(status != 404 && status != 405 && status != 500, "{method} {path}: {status}");
+        }
+    }
+}

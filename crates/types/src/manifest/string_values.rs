@@ -1,0 +1,142 @@
+//! Values in a manifest that are parsed from a text.
+
+use crate::{Name, ParseError};
+use std::{fmt, str::FromStr};
+
+/// An environment of the same org, as `app/env`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EnvLabel {
+    /// The app's name.
+    pub app: Name,
+    /// The environment's name.
+    pub env: Name,
+}
+
+impl FromStr for EnvLabel {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let refused = |_| {
+            ParseError::new(
+                "environment",
+                text,
+                "wants the names of an app and its environment, as in \"shop/prod\"",
+            )
+        };
+        let (app, env) = text.split_once('/').unwrap_or((text, ""));
+        Ok(Self { app: app.parse().map_err(refused)?, env: env.parse().map_err(refused)? })
+    }
+}
+
+impl fmt::Display for EnvLabel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.app, self.env)
+    }
+}
+
+/// Status codes of HTTP: `204`, `200-299`, `200-299,401`. 200 to 399 unless said otherwise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StatusCodes(Vec<(u16, u16)>);
+
+impl StatusCodes {
+    /// Whether this one is among them.
+    pub fn contains(&self, status: u16) -> bool {
+        self.0.iter().any(|(first, last)| (*first..=*last).contains(&status))
+    }
+}
+
+impl Default for StatusCodes {
+    fn default() -> Self {
+        Self(vec![(200, 399)])
+    }
+}
+
+impl FromStr for StatusCodes {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let one = |part: &str| -> Option<(u16, u16)> {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+            (100 <= first && first <= last && last <= 599).then_some((first, last))
+        };
+        let all: Option<Vec<_>> = text.split(',').map(one).collect();
+        all.filter(|all| all.len() <= 16).map(Self).ok_or_else(|| {
+            ParseError::new(
+                "list of status codes",
+                text,
+                "wants codes and ranges from 100 to 599, as in \"200-299,401\"",
+            )
+        })
+    }
+}
+
+impl fmt::Display for StatusCodes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (place, (first, last)) in self.0.iter().enumerate() {
+            let comma = if place > 0 { "," } else { "" };
+            if first == last { write!(f, "{comma}{first}")? } else { write!(f, "{comma}{first}-{last}")? }
+        }
+        Ok(())
+    }
+}
+
+/// Stores a type as its text, and reads it from a text or a number.
+macro_rules! as_text {
+    ($name:ident, $what:literal) => {
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                to.collect_str(self)
+            }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                struct Text;
+                impl serde::de::Visitor<'_> for Text {
+                    type Value = $name;
+                    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                        f.write_str($what)
+                    }
+                    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<$name, E> {
+                        text.parse().map_err(E::custom)
+                    }
+                    fn visit_i64<E: serde::de::Error>(self, number: i64) -> Result<$name, E> {
+                        self.visit_str(&number.to_string())
+                    }
+                    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<$name, E> {
+                        self.visit_str(&number.to_string())
+                    }
+                }
+                from.deserialize_any(Text)
+            }
+        }
+    };
+}
+
+pub(crate) use as_text;
+
+as_text!(EnvLabel, "an environment, as in \"shop/prod\"");
+as_text!(StatusCodes, "status codes, as in 204 or \"200-299,401\"");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_codes_parse_single_codes_and_ranges() {
+        let some: StatusCodes = "200-299, 401".parse().expect("codes");
+        assert!(some.contains(204) && some.contains(401) && !some.contains(302) && !some.contains(400));
+        assert_eq!(some.to_string(), "200-299,401");
+        assert!(StatusCodes::default().contains(301));
+        for bad in ["", "2xx", "299-200", "99", "600", "200,", "200-"] {
+            assert!(bad.parse::<StatusCodes>().is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn environment_reference_includes_app() {
+        assert_eq!("shop/prod".parse::<EnvLabel>().expect("both").to_string(), "shop/prod");
+        for bad in ["shop", "/prod", "shop/", "a/b/c", "Shop/prod"] {
+            assert!(bad.parse::<EnvLabel>().is_err(), "{bad:?}");
+        }
+    }
+}
