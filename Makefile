@@ -26,7 +26,8 @@ demo: ## deploy, break and repair everything on this machine; HOSTS=3: on three 
 	@$(MAKE) --no-print-directory build
 	$(ROOT) target/debug/demo-run $(if $(HOSTS),--hosts=$(HOSTS))
 
-check: setup ## before each commit: format, lints, and the tests that need no root (ONLY=text: those with it in their name)
+check: ## before each commit: format, lints, and the tests that need no root (ONLY=text: those with it in their name)
+	@scripts/setup.sh check
 	scripts/test.sh no-root $(ONLY)
 
 test: setup ## format, lints and every test, on real processes, containers and network namespaces (ONLY=text)

@@ -13,4 +13,7 @@ TMPDIR=$(mktemp -d /tmp/hfXXXX)
 export TMPDIR
 chmod 1777 "$TMPDIR"
 [ -n "${HOLDFAST_TEST_KEEP:-}" ] || trap 'rm -rf "$TMPDIR"' EXIT
-unshare --net --mount-proc --pid --fork --kill-child "$0" "$@"
+# Signals to the process group do not reach the test's session. A shell ignores two signals in background commands.
+env --default-signal=INT,QUIT unshare --net --mount-proc --pid --fork --kill-child "$0" "$@" &
+trap 'kill -KILL $!; wait $! || :; exit 143' HUP INT TERM
+wait $!

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs the packages that the tests drive (with the argument `demo`: only those of the demo), if any is missing, and
+# Installs the packages that the tests drive (with the argument `demo`: only those of the demo; `check`: for a user
+# without root), if any is missing, and
 # checks the Rust toolchain. Says what it does; asks nothing.
 set -euo pipefail
 
@@ -58,7 +59,7 @@ if [ ${#missing[@]} -gt 0 ]; then
     done
 fi
 
-if [ "$(id -u)" -ne 0 ] && ! command -v sudo >/dev/null; then
+if [ "$purpose" != check ] && [ "$(id -u)" -ne 0 ] && ! command -v sudo >/dev/null; then
     echo "setup: containers and network namespaces need root; run make as root or install sudo" >&2
     exit 1
 fi
@@ -75,6 +76,11 @@ if [ "$(printf '%s\n%s\n' "$wanted" "$found" | sort -V | head -n1)" != "$wanted"
 fi
 
 [ "$purpose" != demo ] || exit 0
+
+if ! { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1; then
+    echo "setup: the tests need clippy and rustfmt; run: rustup component add clippy rustfmt" >&2
+    exit 1
+fi
 
 if ! PATH=$PATH:target/tools/bin command -v cargo-nextest >/dev/null; then
     echo "setup: building cargo-nextest, which runs the tests, into target/tools" >&2

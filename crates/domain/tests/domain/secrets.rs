@@ -342,7 +342,7 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// `secrets_reach_only_their_own_environment`: whatever is decided, a bundle holds what was sealed for its own environment, in the
+/// `secrets_stay_home`: whatever is decided, a bundle holds what was sealed for its own environment, in the
 /// version it says; and an instance is given what its own environment has, with all that its release requires.
 fn at_home(sim: &SimCluster) {
     for (env, bundle) in &sim.state.secrets.bundles {
@@ -375,7 +375,7 @@ fn at_home(sim: &SimCluster) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn secrets_reach_only_their_own_environment(acts in prop::collection::vec(act(), 1..25)) {
+    fn secrets_stay_home(acts in prop::collection::vec(act(), 1..25)) {
         let mut sim = machines();
         let mut tags = BTreeMap::<usize, usize>::new();
         for act in acts {

@@ -43,7 +43,7 @@ fn plan_persists_across_restart() {
 }
 
 #[test]
-fn generation_never_decreases() {
+fn generation_never_falls() {
     let disk = SimDisk::new(1);
     let mut store = open(&disk).expect("an empty disk");
     store.accept(plan(5)).expect("the first plan");

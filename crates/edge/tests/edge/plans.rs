@@ -160,7 +160,7 @@ async fn a_moved_name_is_served_by_its_new_owner_only() {
 }
 
 #[tokio::test]
-async fn generation_never_decreases() {
+async fn generation_never_falls() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (newer, older) = (Server::tls(1, env(1)).await, Server::tls(2, env(1)).await);
     let edge = start(config(dir.path()), Some(&control));

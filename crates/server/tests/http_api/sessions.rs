@@ -23,7 +23,7 @@ fn create_token(visitor: &Visitor<'_>, id: RequestId) -> RequestBuilder {
 }
 
 #[tokio::test]
-async fn cookie_alone_does_not_authenticate() {
+async fn cookies_open_nothing() {
     let test_server = TestServer::start().await;
     let (owner, viewer) = (
         Visitor::new(&test_server, OWNER).await.again(OWNER).await,
