@@ -41,7 +41,7 @@ pub fn is_open(path: &str) -> bool {
 }
 
 async fn all_answer(
-    test_server: &TestServer,
+    api: &TestServer,
     secret: Option<&str>,
     status: u16,
     fits: impl Fn(&str, &str) -> bool,
@@ -51,7 +51,7 @@ async fn all_answer(
         if is_open(path) || !fits(&method, path) {
             continue;
         }
-        let mut request = test_server.bare(&method, &url);
+        let mut request = api.bare(&method, &url);
         if let Some(secret) = secret {
             request = request.bearer_auth(secret);
         }
@@ -64,23 +64,23 @@ async fn all_answer(
 
 #[tokio::test]
 async fn rejects_requests_without_valid_token() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let head = api.core.head().event;
     for secret in [None, Some("hf_unknown"), Some(EXPIRED), Some(REVOKED), Some("")] {
-        assert!(all_answer(&test_server, secret, 401, |_, _| true).await > 30);
+        assert!(all_answer(&api, secret, 401, |_, _| true).await > 30);
     }
     let (status, problem) =
-        problem(test_server.bare("GET", routes::WHOAMI.path()).header("authorization", "Basic abc")).await;
+        problem(api.bare("GET", routes::WHOAMI.path()).header("authorization", "Basic abc")).await;
     assert_eq!((status, problem.code), (401, Code::Unauthenticated));
-    assert_eq!(test_server.core.head().event, head, "nothing was written for any of them");
+    assert_eq!(api.core.head().event, head, "nothing was written for any of them");
 }
 
 #[tokio::test]
 async fn rejects_malformed_tokens() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let head = api.core.head().event;
     let long = format!("Bearer {}", "a".repeat(10_000));
     let owner_twice = format!("Bearer {OWNER} {OWNER}");
     for header in [
@@ -97,27 +97,26 @@ async fn rejects_malformed_tokens() {
     ] {
         for (method, path, url) in everything("main").into_iter().filter(|(_, path, _)| !is_open(path)) {
             let value = reqwest::header::HeaderValue::from_bytes(header.as_bytes()).expect("a header");
-            let (status, problem) =
-                problem(test_server.bare(&method, &url).header("authorization", value)).await;
+            let (status, problem) = problem(api.bare(&method, &url).header("authorization", value)).await;
             assert_eq!((status, problem.code), (401, Code::Unauthenticated), "{method} {path} {header:?}");
             assert!(!problem.detail.contains("hf_owner"), "no secret comes back: {problem:?}");
         }
     }
-    assert_eq!(test_server.core.head().event, head, "nothing was written for any of them");
+    assert_eq!(api.core.head().event, head, "nothing was written for any of them");
 }
 
 #[tokio::test]
 async fn expired_token_error_includes_next_step() {
-    let test_server = TestServer::start().await;
-    let (_, problem) = problem(test_server.bare("GET", routes::WHOAMI.path()).bearer_auth(EXPIRED)).await;
+    let api = TestServer::start().await;
+    let (_, problem) = problem(api.bare("GET", routes::WHOAMI.path()).bearer_auth(EXPIRED)).await;
     assert!(problem.detail.contains("expired") && problem.hint.is_some(), "{problem:?}");
 }
 
 #[tokio::test]
 async fn viewer_cannot_write_or_read_server_state() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let head = api.core.head().event;
     // What everybody may do for itself is tried with people, who have something of their own.
     let is_own = |path: &str| path.starts_with("/v1/whoami/") || path == routes::LOGOUT.path();
     // Any reader of configuration may report its release, and each namespace names its reviewers: the domain checks
@@ -137,7 +136,7 @@ async fn viewer_cannot_write_or_read_server_state() {
         .contains(&path)
     };
     let is_write = |method: &str, path: &str| method != "GET" && !is_own(path) && !is_judged_later(path);
-    let writes = all_answer(&test_server, Some(VIEWER), 403, is_write).await;
+    let writes = all_answer(&api, Some(VIEWER), 403, is_write).await;
     assert!(writes >= 14, "{writes}");
     let infrastructure = [
         routes::NODES.path(),
@@ -145,29 +144,25 @@ async fn viewer_cannot_write_or_read_server_state() {
         routes::AGENT_STREAM.path(),
         routes::EDGE_STREAM.path(),
     ];
-    all_answer(&test_server, Some(VIEWER), 403, |method, path| {
-        method == "GET" && infrastructure.contains(&path)
-    })
-    .await;
-    assert_eq!(test_server.core.head().event, head);
-    assert!(
-        test_server.client(VIEWER).read(routes::ENV, &[&place().0, &place().1, &place().2]).await.is_ok()
-    );
+    all_answer(&api, Some(VIEWER), 403, |method, path| method == "GET" && infrastructure.contains(&path))
+        .await;
+    assert_eq!(api.core.head().event, head);
+    assert!(api.client(VIEWER).read(routes::ENV, &[&place().0, &place().1, &place().2]).await.is_ok());
 }
 
 #[tokio::test]
 async fn node_credentials_and_user_tokens_have_disjoint_paths() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    all_answer(&test_server, Some(NODE_ONE), 403, |_, path| !path.starts_with("/v1/node/")).await;
-    all_answer(&test_server, Some(OWNER), 403, |_, path| path.starts_with("/v1/node/")).await;
-    all_answer(&test_server, Some(JOIN), 403, |_, _| true).await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    all_answer(&api, Some(NODE_ONE), 403, |_, path| !path.starts_with("/v1/node/")).await;
+    all_answer(&api, Some(OWNER), 403, |_, path| path.starts_with("/v1/node/")).await;
+    all_answer(&api, Some(JOIN), 403, |_, _| true).await;
 }
 
 #[tokio::test]
 async fn other_orgs_resources_return_not_found() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
     let mut seen = BTreeSet::new();
     let (foreign, nowhere) = (everything("main"), everything("nowhere"));
     for ((method, path, theirs), (_, _, none)) in foreign.into_iter().zip(nowhere) {
@@ -176,8 +171,8 @@ async fn other_orgs_resources_return_not_found() {
             continue;
         }
         let ask = |url: &str| {
-            let request = test_server.bare(&method, url).bearer_auth(FOREIGN);
-            request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())
+            let request = api.bare(&method, url).bearer_auth(FOREIGN);
+            request.header(routes::IDEMPOTENCY_KEY, api.id().to_string())
         };
         let (status, foreign) = problem(ask(&theirs)).await;
         let (other_status, missing) = problem(ask(&none)).await;
@@ -191,19 +186,18 @@ async fn other_orgs_resources_return_not_found() {
 
 #[tokio::test]
 async fn routes_without_org_in_path_are_isolated_too() {
-    let test_server = TestServer::start().await;
-    let receipt = test_server.apply("registry.test/shop:1").await;
-    let foreign = test_server.client(FOREIGN);
+    let api = TestServer::start().await;
+    let receipt = api.apply("registry.test/shop:1").await;
+    let foreign = api.client(FOREIGN);
     let seen = foreign.read(routes::REQUEST, &[&receipt.request_id]).await.expect("an answer");
     assert_eq!(seen.state, holdfast_api::RequestVerdict::NotSeen);
     assert_eq!(
         foreign.start(routes::REQUEST_VOID, &[&receipt.request_id]).await.expect_err("not theirs").code(),
         Some(Code::NotFound)
     );
-    let own = test_server.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
+    let own = api.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
     assert_eq!(foreign.rows(routes::TOKENS, &[]).await.expect("tokens").len(), 1);
-    let revoked =
-        foreign.order(routes::TOKEN_REVOKE, &[&own[0].id], test_server.id()).await.expect_err("not theirs");
+    let revoked = foreign.order(routes::TOKEN_REVOKE, &[&own[0].id], api.id()).await.expect_err("not theirs");
     assert_eq!(revoked.code(), Some(Code::NotFound));
     let page =
         foreign.read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default()).await.expect("events");
@@ -214,22 +208,20 @@ async fn routes_without_org_in_path_are_isolated_too() {
 
 #[tokio::test]
 async fn every_bad_request_returns_problem_details() {
-    let test_server = TestServer::start().await;
-    let (status, none) = problem(test_server.bare("GET", "/v2/nothing")).await;
+    let api = TestServer::start().await;
+    let (status, none) = problem(api.bare("GET", "/v2/nothing")).await;
     assert_eq!((status, none.code), (404, Code::NotFound));
-    let response =
-        test_server.bare("PUT", routes::NODES.path()).bearer_auth(OWNER).send().await.expect("an answer");
+    let response = api.bare("PUT", routes::NODES.path()).bearer_auth(OWNER).send().await.expect("an answer");
     assert_eq!(response.headers()["allow"], "GET");
-    let (status, wrong) = problem(test_server.bare("PUT", routes::NODES.path()).bearer_auth(OWNER)).await;
+    let (status, wrong) = problem(api.bare("PUT", routes::NODES.path()).bearer_auth(OWNER)).await;
     assert_eq!((status, wrong.code), (405, Code::InvalidRequest));
-    let (status, query) = problem(test_server.bare("GET", "/v1/events?after=x").bearer_auth(OWNER)).await;
+    let (status, query) = problem(api.bare("GET", "/v1/events?after=x").bearer_auth(OWNER)).await;
     assert_eq!((status, query.code), (400, Code::InvalidRequest));
-    let (status, path) = problem(test_server.bare("GET", "/v1/orgs/%FF/apps").bearer_auth(OWNER)).await;
+    let (status, path) = problem(api.bare("GET", "/v1/orgs/%FF/apps").bearer_auth(OWNER)).await;
     assert_eq!((status, path.code), (400, Code::InvalidRequest));
-    let bad = test_server.bare("POST", "/v1/orgs/main/apply").bearer_auth(OWNER);
+    let bad = api.bare("POST", "/v1/orgs/main/apply").bearer_auth(OWNER);
     let (status, bad) =
-        problem(bad.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string()).body("{\n  nonsense"))
-            .await;
+        problem(bad.header(routes::IDEMPOTENCY_KEY, api.id().to_string()).body("{\n  nonsense")).await;
     assert_eq!((status, bad.code), (400, Code::InvalidRequest));
     assert_eq!(bad.path.as_deref(), Some("line 2, column 3"), "{bad:?}");
     assert!(bad.request_id.is_some());

@@ -38,9 +38,9 @@ fn lease(role: NodeRole, held: &Held, running: &[InstanceId]) -> Lease {
     }
 }
 
-async fn explain(test_server: &TestServer, reason: &str) -> Result<Explained, Box<Problem>> {
+async fn explain(api: &TestServer, reason: &str) -> Result<Explained, Box<Problem>> {
     let request = ClusterActRequest { reason: reason.into(), ..ClusterActRequest::default() };
-    match test_server.owner().explain_act(routes::CLUSTER_ADOPT.path(), test_server.id(), &request).await {
+    match api.owner().explain_act(routes::CLUSTER_ADOPT.path(), api.id(), &request).await {
         Ok(explained) => Ok(explained),
         Err(ClientError::Problem(problem)) => Err(problem),
         Err(error) => panic!("{error}"),
@@ -48,7 +48,7 @@ async fn explain(test_server: &TestServer, reason: &str) -> Result<Explained, Bo
 }
 
 /// What a confirmed adoption writes.
-async fn adopt(test_server: &TestServer, upto: u64, absent: Vec<InstanceId>) {
+async fn adopt(api: &TestServer, upto: u64, absent: Vec<InstanceId>) {
     let taken =
         vec![Taken { cluster: "old".into(), generation: Generation::new(upto), epoch: Epoch::new(7) }];
     let confirmed = Confirmed {
@@ -60,33 +60,33 @@ async fn adopt(test_server: &TestServer, upto: u64, absent: Vec<InstanceId>) {
     };
     let command =
         Command::Cluster(ClusterCommand::Adopt { cluster: "test-cluster".into(), taken, absent, confirmed });
-    let answer = test_server.core.submit(command, Actor::System, None).await;
+    let answer = api.core.submit(command, Actor::System, None).await;
     assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
 }
 
 #[tokio::test]
 async fn node_from_foreign_log_is_untouched_and_listed() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let instance = test_server.place(ONE).await;
-    let one = test_server.node(NODE_ONE);
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let instance = api.place(ONE).await;
+    let one = api.node(NODE_ONE);
     // Its number alone would pass for one of this log.
     let held = old(3);
     let error = one.agent_stream(held.clone()).await.map(drop).expect_err("of another log");
     assert_eq!(error.code(), Some(Code::Conflict));
     one.renew(&lease(NodeRole::Agent, &held, &[STRANGER])).await.expect("a lease is only noted");
     one.renew(&lease(NodeRole::Edge, &held, &[])).await.expect("a lease is only noted");
-    let edge = test_server.core.heartbeats().snapshot().nodes[&ONE].edge.clone().expect("heard of");
+    let edge = api.core.heartbeats().snapshot().nodes[&ONE].edge.clone().expect("heard of");
     assert_eq!(edge.generation, Generation::ZERO, "it acknowledges nothing of this log");
     assert_eq!(one.report(Vec::new()).await.expect_err("refused").code(), Some(Code::Conflict));
     assert_eq!(one.edge_poll(held.clone()).await.expect_err("refused").code(), Some(Code::Conflict));
-    let rows = test_server.owner().rows(routes::NODES, &[]).await.expect("nodes");
+    let rows = api.owner().rows(routes::NODES, &[]).await.expect("nodes");
     let why =
         |called: &str| rows.iter().find(|row| row.name == name(called)).and_then(|row| row.apart.clone());
     assert!(why("one").is_some_and(|why| why.contains("cluster adopt")), "{rows:?}");
     assert_eq!(why("two"), None);
     let (org, app, env) = (name("main"), name("shop"), name("prod"));
-    let status = test_server.owner().read(routes::ENV, &[&org, &app, &env]).await;
+    let status = api.owner().read(routes::ENV, &[&org, &app, &env]).await;
     let status = status.expect("a status");
     assert!(
         !status.converged && status.why.iter().any(|why| why.contains("another log")),
@@ -94,7 +94,7 @@ async fn node_from_foreign_log_is_untouched_and_listed() {
         status.why
     );
 
-    let explained = explain(&test_server, "restored").await.expect("explained");
+    let explained = explain(&api, "restored").await.expect("explained");
     let will = explained.will.join("\n");
     assert!(
         will.contains(&format!("one: stops and removes 1: {STRANGER} (not known to this log)")),
@@ -104,43 +104,42 @@ async fn node_from_foreign_log_is_untouched_and_listed() {
     assert!(will.contains("not heard yet: two"), "{will}");
     assert!(will.contains("plans up to 3 of log old; plans are made anew, above generation 3"), "{will}");
     // Another node is not concerned.
-    test_server.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
-    test_server.node(NODE_TWO).report(Vec::new()).await.expect("accepted");
+    api.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
+    api.node(NODE_TWO).report(Vec::new()).await.expect("accepted");
 }
 
 #[tokio::test]
 async fn nothing_to_adopt_without_foreign_node() {
-    let test_server = TestServer::start().await;
-    let problem = explain(&test_server, "restored").await.expect_err("nothing");
+    let api = TestServer::start().await;
+    let problem = explain(&api, "restored").await.expect_err("nothing");
     assert_eq!((problem.code, problem.code.exit_code()), (Code::Conflict, 5));
     assert!(problem.detail.contains("nothing to adopt"), "{problem:?}");
-    test_server.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
-    explain(&test_server, "restored").await.expect_err("still nothing");
-    let one = test_server.node(NODE_ONE);
+    api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    explain(&api, "restored").await.expect_err("still nothing");
+    let one = api.node(NODE_ONE);
     one.renew(&lease(NodeRole::Agent, &old(9), &[])).await.expect("noted");
-    explain(&test_server, "restored").await.expect("something");
+    explain(&api, "restored").await.expect("something");
     // This server has no journal, so it confirms nothing; and nothing happens without a confirmation.
-    let head = test_server.core.head().event;
+    let head = api.core.head().event;
     let request = ClusterActRequest { reason: "restored".into(), ..ClusterActRequest::default() };
-    let sent = test_server
-        .bare("POST", routes::CLUSTER_ADOPT.path())
-        .bearer_auth(crate::http_api::test_server::OWNER);
-    let sent = sent.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string()).json(&request);
+    let sent =
+        api.bare("POST", routes::CLUSTER_ADOPT.path()).bearer_auth(crate::http_api::test_server::OWNER);
+    let sent = sent.header(routes::IDEMPOTENCY_KEY, api.id().to_string()).json(&request);
     let (status, problem) = crate::http_api::test_server::problem(sent).await;
     assert_eq!((status, problem.code), (Code::ConfirmationRequired.status(), Code::ConfirmationRequired));
-    assert_eq!(test_server.core.head().event, head);
+    assert_eq!(api.core.head().event, head);
 }
 
 #[tokio::test]
 async fn adopted_node_gets_newer_plans_and_agent_waits_for_edge() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let instance = test_server.place(ONE).await;
-    let (one, held) = (test_server.node(NODE_ONE), old(100_000));
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let instance = api.place(ONE).await;
+    let (one, held) = (api.node(NODE_ONE), old(100_000));
     one.renew(&lease(NodeRole::Agent, &held, &[STRANGER])).await.expect("noted");
     one.agent_stream(held.clone()).await.map(drop).expect_err("apart");
-    adopt(&test_server, held.generation.get(), Vec::new()).await;
-    assert_eq!(test_server.core.state().instances[&instance].state, InstanceState::Booting);
+    adopt(&api, held.generation.get(), Vec::new()).await;
+    assert_eq!(api.core.state().instances[&instance].state, InstanceState::Booting);
     let mut stream = Box::pin(one.agent_stream(held.clone()).await.expect("it comes over"));
     let early = tokio::time::timeout(Duration::from_millis(300), stream.next()).await;
     assert!(early.is_err(), "the edge may still send to what the agent would stop");
@@ -155,22 +154,22 @@ async fn adopted_node_gets_newer_plans_and_agent_waits_for_edge() {
     };
     assert!(plan.generation > held.generation && plan.instances.contains_key(&instance), "{plan:?}");
     assert_eq!(follows(&held, &plan.name(), plan.adoption.as_ref()), Ok(()));
-    assert_eq!((plan.cluster.as_str(), plan.name().event), ("test-cluster", test_server.core.head().event));
+    assert_eq!((plan.cluster.as_str(), plan.name().event), ("test-cluster", api.core.head().event));
     one.renew(&lease(NodeRole::Agent, &plan.name(), &[])).await.expect("renewed");
     // What it reports counts from wherever it counts now.
     let ready = Transition { instance, sequence: 1, at: Timestamp::from_ms(1), change: Change::Ready };
     one.report(vec![ready]).await.expect("accepted");
-    assert_eq!(test_server.core.state().instances[&instance].state, InstanceState::Ready);
-    explain(&test_server, "again").await.expect_err("nothing is left to adopt");
+    assert_eq!(api.core.state().instances[&instance].state, InstanceState::Ready);
+    explain(&api, "again").await.expect_err("nothing is left to adopt");
     // A node that comes later with more than was shown is shown again.
-    test_server.node(NODE_TWO).agent_stream(old(100_001)).await.map(drop).expect_err("beyond");
-    explain(&test_server, "again").await.expect("another adoption");
+    api.node(NODE_TWO).agent_stream(old(100_001)).await.map(drop).expect_err("beyond");
+    explain(&api, "again").await.expect("another adoption");
 }
 
 #[tokio::test]
 async fn plan_from_abandoned_branch_is_detected_by_epoch() {
-    let test_server = TestServer::start().await;
-    let one = test_server.node(NODE_ONE);
+    let api = TestServer::start().await;
+    let one = api.node(NODE_ONE);
     let own = one.agent_poll(Held::default()).await.expect("an answer").expect("a plan").name();
     drop(Box::pin(one.agent_stream(own.clone()).await.expect("it is this log's")));
     let branch = Held { epoch: own.epoch.plus(3), ..own };

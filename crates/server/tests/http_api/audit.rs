@@ -14,20 +14,20 @@ use serde_json::json;
 use std::{path::Path, sync::atomic::Ordering, time::Duration};
 use tokio::io::AsyncWriteExt;
 
-async fn page(test_server: &TestServer) -> AuditPage {
-    test_server.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page")
+async fn page(api: &TestServer) -> AuditPage {
+    api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page")
 }
 
 /// The rows about requests of people, once there are so many that fit.
-async fn until(test_server: &TestServer, what: &str, fits: impl Fn(&[AuditRow]) -> bool) -> Vec<AuditRow> {
+async fn until(api: &TestServer, what: &str, fits: impl Fn(&[AuditRow]) -> bool) -> Vec<AuditRow> {
     for _ in 0..1000 {
-        let rows = page(test_server).await.rows;
+        let rows = page(api).await.rows;
         if fits(&rows) {
             return rows;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("{what}: {:#?}", page(test_server).await.rows);
+    panic!("{what}: {:#?}", page(api).await.rows);
 }
 
 fn of(rows: &[AuditRow], kind: AuditType) -> Vec<&AuditRow> {
@@ -35,18 +35,18 @@ fn of(rows: &[AuditRow], kind: AuditType) -> Vec<&AuditRow> {
 }
 
 /// Sends a write whose image is not resolved, and disconnects.
-async fn hang_up(test_server: &TestServer, id: holdfast_types::RequestId) {
+async fn hang_up(api: &TestServer, id: holdfast_types::RequestId) {
     let body = serde_json::to_string(&shop("registry.test/silent:1")).expect("JSON");
     let head = format!(
         "POST /v1/orgs/main/apply HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {OWNER}\r\n\
          idempotency-key: {id}\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
-    let request_count = test_server.registry.asked.load(Ordering::SeqCst);
-    let mut stream = tokio::net::TcpStream::connect(test_server.address).await.expect("connected");
+    let request_count = api.registry.asked.load(Ordering::SeqCst);
+    let mut stream = tokio::net::TcpStream::connect(api.address).await.expect("connected");
     stream.write_all(head.as_bytes()).await.expect("sent");
     for _ in 0..1000 {
-        if test_server.registry.asked.load(Ordering::SeqCst) > request_count {
+        if api.registry.asked.load(Ordering::SeqCst) > request_count {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -56,39 +56,23 @@ async fn hang_up(test_server: &TestServer, id: holdfast_types::RequestId) {
 
 #[tokio::test]
 async fn every_attempt_is_recorded_once_with_outcome() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    let executed = test_server.apply("registry.test/shop:1").await.request_id;
-    let (refused, failed, abandoned) = (test_server.id(), test_server.id(), test_server.id());
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let executed = api.apply("registry.test/shop:1").await.request_id;
+    let (refused, failed, abandoned) = (api.id(), api.id(), api.id());
     let (org, app, env) = place();
     let scale = |process: &str| holdfast_api::ScaleRequest { process: name(process), replicas: 2 };
     let to: PathParams<'_> = &[&org, &app, &env];
-    test_server
-        .owner()
-        .write(routes::SCALE, to, refused, &scale("nothing"))
-        .await
-        .expect_err("no such process");
-    test_server
-        .client(VIEWER)
-        .write(routes::SCALE, to, test_server.id(), &scale("web"))
-        .await
-        .expect_err("a viewer");
-    test_server
-        .client("hf_unknown")
-        .write(routes::SCALE, to, test_server.id(), &scale("web"))
-        .await
-        .expect_err("nobody");
-    test_server
-        .client(EXPIRED)
-        .write(routes::SCALE, to, test_server.id(), &scale("web"))
-        .await
-        .expect_err("expired");
-    test_server.registry.off.store(true, Ordering::SeqCst);
+    api.owner().write(routes::SCALE, to, refused, &scale("nothing")).await.expect_err("no such process");
+    api.client(VIEWER).write(routes::SCALE, to, api.id(), &scale("web")).await.expect_err("a viewer");
+    api.client("hf_unknown").write(routes::SCALE, to, api.id(), &scale("web")).await.expect_err("nobody");
+    api.client(EXPIRED).write(routes::SCALE, to, api.id(), &scale("web")).await.expect_err("expired");
+    api.registry.off.store(true, Ordering::SeqCst);
     let deploy = holdfast_api::DeployRequest { image: "registry.test/shop:2".into() };
-    test_server.owner().write(routes::DEPLOY, to, failed, &deploy).await.expect_err("the registry is gone");
-    test_server.registry.off.store(false, Ordering::SeqCst);
-    let silent = test_server.registry.silent.clone().lock_owned().await;
-    hang_up(&test_server, abandoned).await;
-    let rows = until(&test_server, "abandoned", |rows| !of(rows, AuditType::Abandoned).is_empty()).await;
+    api.owner().write(routes::DEPLOY, to, failed, &deploy).await.expect_err("the registry is gone");
+    api.registry.off.store(false, Ordering::SeqCst);
+    let silent = api.registry.silent.clone().lock_owned().await;
+    hang_up(&api, abandoned).await;
+    let rows = until(&api, "abandoned", |rows| !of(rows, AuditType::Abandoned).is_empty()).await;
     drop(silent);
 
     let id = |kind| of(&rows, kind).iter().filter_map(|row| row.request.id).collect::<Vec<_>>();
@@ -122,34 +106,30 @@ async fn every_attempt_is_recorded_once_with_outcome() {
     assert!(events.is_sorted(), "{events:?}");
 
     let only = AuditQuery { kind: Some(AuditType::Denied), actor: Some(viewer), ..AuditQuery::default() };
-    assert_eq!(test_server.owner().read_with(routes::AUDIT, &[], &only).await.expect("a page").rows.len(), 1);
-    let viewer = test_server
+    assert_eq!(api.owner().read_with(routes::AUDIT, &[], &only).await.expect("a page").rows.len(), 1);
+    let viewer = api
         .client(VIEWER)
         .read_with(routes::AUDIT, &[], &AuditQuery::default())
         .await
         .expect_err("for owners");
     assert_eq!(viewer.code(), Some(Code::Forbidden));
-    let foreign = test_server
-        .client(FOREIGN)
-        .read_with(routes::AUDIT, &[], &AuditQuery::default())
-        .await
-        .expect("a page")
-        .rows;
+    let foreign =
+        api.client(FOREIGN).read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
     assert!(foreign.iter().all(|row| row.actor == "nobody"), "{foreign:#?}");
 }
 
 #[tokio::test]
 async fn secrets_are_visibly_redacted_and_never_stored() {
     let disk = SimDisk::new(1);
-    let test_server = TestServer::audited(&disk).await;
+    let api = TestServer::audited(&disk).await;
     let body = json!({ "name": "ci", "role": "viewer", "password": "hunter2", "expires_in": "1h" });
-    let call = test_server.bare("POST", routes::TOKENS.path()).bearer_auth(OWNER);
-    let id = test_server.id().to_string();
+    let call = api.bare("POST", routes::TOKENS.path()).bearer_auth(OWNER);
+    let id = api.id().to_string();
     let (status, _) = problem(call.header(routes::IDEMPOTENCY_KEY, id).json(&body)).await;
     assert_eq!(status, 400);
-    let call = test_server.bare("POST", routes::TOKENS.path()).bearer_auth("hf_very-secret").json(&body);
+    let call = api.bare("POST", routes::TOKENS.path()).bearer_auth("hf_very-secret").json(&body);
     assert_eq!(problem(call).await.0, 401);
-    let rows = page(&test_server).await.rows;
+    let rows = page(&api).await.rows;
     let refused = of(&rows, AuditType::Refused)[0];
     let body = refused.request.body.as_ref().expect("kept");
     assert_eq!((&body["password"], &body["name"]), (&json!("[redacted]"), &json!("ci")));
@@ -162,17 +142,17 @@ async fn secrets_are_visibly_redacted_and_never_stored() {
 
 #[tokio::test]
 async fn a_flood_of_denials_is_bounded_and_counted() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
     for _ in 0..holdfast_server::FLOOD_LINES + 7 {
-        assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
+        assert_eq!(problem(api.bare("POST", routes::TOKENS.path())).await.0, 401);
     }
-    assert_eq!(page(&test_server).await.rows.len() as u64, holdfast_server::FLOOD_LINES);
-    let figures = test_server.figures().await;
+    assert_eq!(page(&api).await.rows.len() as u64, holdfast_server::FLOOD_LINES);
+    let figures = api.figures().await;
     assert!(figures.contains("\nholdfast_audit_counted_total 7\n"), "{figures}");
     let lines = format!("\nholdfast_audit_lines_total{{type=\"denied\"}} {}\n", holdfast_server::FLOOD_LINES);
     assert!(figures.contains(&lines), "{figures}");
-    test_server.clock.advance(holdfast_server::FLOOD_WINDOW);
-    let rows = until(&test_server, "the rest", |rows| !of(rows, AuditType::More).is_empty()).await;
+    api.clock.advance(holdfast_server::FLOOD_WINDOW);
+    let rows = until(&api, "the rest", |rows| !of(rows, AuditType::More).is_empty()).await;
     let more = of(&rows, AuditType::More)[0];
     assert!(more.reason.starts_with("and 7 more from 127.0.0.1 between "), "{more:?}");
     assert_eq!(more.more.map(|more| more.count), Some(7));
@@ -181,20 +161,20 @@ async fn a_flood_of_denials_is_bounded_and_counted() {
 #[tokio::test]
 async fn unwritable_disk_is_reported_and_server_keeps_working() {
     let disk = SimDisk::new(1);
-    let test_server = TestServer::audited(&disk).await;
+    let api = TestServer::audited(&disk).await;
     disk.set_capacity(Some(disk.used()));
-    assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
-    test_server.apply("registry.test/shop:1").await;
-    let ready = test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
+    assert_eq!(problem(api.bare("POST", routes::TOKENS.path())).await.0, 401);
+    api.apply("registry.test/shop:1").await;
+    let ready = api.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
     let reason = ready.reason.expect("a reason");
     assert!(ready.ready && reason.contains("the audit cannot be written"), "{reason}");
-    let figures = test_server.figures().await;
+    let figures = api.figures().await;
     assert!(figures.contains("\nholdfast_audit_writable 0\n"), "{figures}");
     disk.set_capacity(None);
-    let rows = until(&test_server, "the gap", |rows| !of(rows, AuditType::Lost).is_empty()).await;
+    let rows = until(&api, "the gap", |rows| !of(rows, AuditType::Lost).is_empty()).await;
     assert_eq!(of(&rows, AuditType::Lost)[0].more.map(|more| more.count), Some(1));
     soon("well again", async {
-        while test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("ready").reason.is_some() {
+        while api.owner().read(routes::HEALTH_READY, &[]).await.expect("ready").reason.is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })
@@ -203,29 +183,29 @@ async fn unwritable_disk_is_reported_and_server_keeps_working() {
 
 #[tokio::test]
 async fn request_lookup_shows_journal_entries_and_final_outcome() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    api.apply("registry.test/shop:1").await;
     let (org, app, env) = place();
-    let (to, id): (PathParams<'_>, _) = (&[&org, &app, &env], test_server.id());
+    let (to, id): (PathParams<'_>, _) = (&[&org, &app, &env], api.id());
     let scale = holdfast_api::ScaleRequest { process: name("web"), replicas: 1 };
-    test_server.client(VIEWER).write(routes::SCALE, to, id, &scale).await.expect_err("a viewer");
-    let state = test_server.owner().read(routes::REQUEST, &[&id]).await.expect("known");
+    api.client(VIEWER).write(routes::SCALE, to, id, &scale).await.expect_err("a viewer");
+    let state = api.owner().read(routes::REQUEST, &[&id]).await.expect("known");
     assert_eq!((state.state, state.is_final), (RequestVerdict::NotSeen, false));
     assert_eq!(state.attempts.iter().map(|row| row.kind).collect::<Vec<_>>(), [AuditType::Denied]);
-    let receipt = test_server.owner().write(routes::SCALE, to, id, &scale).await.expect("scaled");
-    let state = test_server.owner().read(routes::REQUEST, &[&id]).await.expect("known");
+    let receipt = api.owner().write(routes::SCALE, to, id, &scale).await.expect("scaled");
+    let state = api.owner().read(routes::REQUEST, &[&id]).await.expect("known");
     assert_eq!(
         (state.state, state.is_final, state.event),
         (RequestVerdict::Executed, true, Some(receipt.event))
     );
     assert_eq!(state.attempts.len(), 1, "what was denied before is still told");
-    let viewer = test_server.client(VIEWER).read(routes::REQUEST, &[&id]).await.expect("known");
+    let viewer = api.client(VIEWER).read(routes::REQUEST, &[&id]).await.expect("known");
     assert!(viewer.attempts.is_empty(), "bodies are for those who may read the audit");
 }
 
 #[tokio::test]
 async fn removed_members_journal_is_reported_without_failing() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
     let node = holdfast_types::NodeId::from_u128(77);
     let member = holdfast_domain::NewMember {
         name: name("two"),
@@ -238,7 +218,7 @@ async fn removed_members_journal_is_reported_without_failing() {
         kind: holdfast_domain::Confirmation::Offline,
         acknowledged: Vec::new(),
         reason: "it burnt".into(),
-        at: test_server.core.now(),
+        at: api.core.now(),
     };
     for command in [
         holdfast_domain::Command::Cluster(holdfast_domain::ClusterCommand::FoundMember {
@@ -248,25 +228,25 @@ async fn removed_members_journal_is_reported_without_failing() {
         }),
         holdfast_domain::Command::Cluster(holdfast_domain::ClusterCommand::RemoveMember { node, confirmed }),
     ] {
-        let answer = test_server.core.submit(command, holdfast_domain::Actor::System, None).await;
+        let answer = api.core.submit(command, holdfast_domain::Actor::System, None).await;
         assert!(matches!(answer, holdfast_server::Answer::Executed { .. }), "{answer:?}");
     }
-    let journals = page(&test_server).await.journals;
+    let journals = page(&api).await.journals;
     let names: Vec<_> =
         journals.iter().map(|journal| (journal.name.as_str(), journal.unread.is_some())).collect();
     assert_eq!(names, [("this server", false), ("two", true)]);
     let why = journals[1].unread.as_deref().expect("why");
     assert!(why.contains("no member since event "), "{why}");
-    let all = test_server.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("all of them");
+    let all = api.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("all of them");
     assert_eq!((all[0].removed, all[0].unread.is_some()), (None, false));
     assert!(all[1].removed.is_some() && all[1].unread.is_some(), "{all:?}");
 }
 
 #[tokio::test]
 async fn follow_has_no_gaps_or_duplicates() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    let (owner, query) = (test_server.owner(), AuditQuery { last: Some(10), ..AuditQuery::default() });
-    assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let (owner, query) = (api.owner(), AuditQuery { last: Some(10), ..AuditQuery::default() });
+    assert_eq!(problem(api.bare("POST", routes::TOKENS.path())).await.0, 401);
     let mut stream = Box::pin(owner.audit_stream(&query).await.expect("a stream"));
     let (_, first) = soon("the journals", stream.next()).await.expect("open").expect("sound");
     assert!(
@@ -275,7 +255,7 @@ async fn follow_has_no_gaps_or_duplicates() {
     );
     let (cursor, denied) = soon("a row", stream.next()).await.expect("open").expect("sound");
     assert!(matches!(&denied, AuditNews::Row(row) if row.kind == AuditType::Denied), "{denied:?}");
-    test_server.apply("registry.test/shop:1").await;
+    api.apply("registry.test/shop:1").await;
     let (_, executed) = soon("a row", stream.next()).await.expect("open").expect("sound");
     assert!(matches!(&executed, AuditNews::Row(row) if row.kind == AuditType::Executed), "{executed:?}");
     drop(stream);
@@ -292,11 +272,11 @@ async fn follow_has_no_gaps_or_duplicates() {
 #[tokio::test]
 async fn a_flipped_byte_is_found() {
     let disk = SimDisk::new(1);
-    let test_server = TestServer::audited(&disk).await;
+    let api = TestServer::audited(&disk).await;
     for _ in 0..3 {
-        assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
+        assert_eq!(problem(api.bare("POST", routes::TOKENS.path())).await.0, 401);
     }
-    let verified = test_server.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("verified");
+    let verified = api.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("verified");
     assert_eq!((verified[0].first, verified[0].last, &verified[0].differs), (Some(1), Some(3), &None));
     let head = verified[0].head.clone().expect("a head");
     let found = Journal::verify(&disk, Path::new(AUDITED)).expect("sound");
@@ -305,41 +285,41 @@ async fn a_flipped_byte_is_found() {
         let second = bytes.iter().position(|byte| *byte == b'\n').expect("a line") + 30;
         bytes[second] ^= 1;
     });
-    let verified = test_server.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("an answer");
+    let verified = api.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("an answer");
     let differs = verified[0].differs.as_deref().expect("it differs");
     assert!(differs.contains("at entry 2"), "{differs}");
 }
 
 const PASSWORD: &str = "tables of green rain";
 
-async fn add_member(test_server: &TestServer, called: &str) -> holdfast_types::PersonId {
+async fn add_member(api: &TestServer, called: &str) -> holdfast_types::PersonId {
     let request = PersonRequest {
         name: name(called),
         role: TokenRole::Viewer,
         password: Some(Password::new(PASSWORD)),
     };
-    test_server.owner().write(routes::MEMBER_ADD, &[], test_server.id(), &request).await.expect("added");
-    test_server.core.state().person_names[&name(called)]
+    api.owner().write(routes::MEMBER_ADD, &[], api.id(), &request).await.expect("added");
+    api.core.state().person_names[&name(called)]
 }
 
-fn login(test_server: &TestServer) -> reqwest::RequestBuilder {
-    test_server.bare("POST", routes::LOGIN.path()).json(&json!({ "name": "ann", "password": PASSWORD }))
+fn login(api: &TestServer) -> reqwest::RequestBuilder {
+    api.bare("POST", routes::LOGIN.path()).json(&json!({ "name": "ann", "password": PASSWORD }))
 }
 
 #[tokio::test]
 async fn dry_run_flags_count_only_on_routes_that_support_them() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    api.apply("registry.test/shop:1").await;
     let send = |path: &str, body: serde_json::Value| {
-        let call = test_server.bare("POST", path).bearer_auth(OWNER).json(&body);
-        problem(call.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string()))
+        let call = api.bare("POST", path).bearer_auth(OWNER).json(&body);
+        problem(call.header(routes::IDEMPOTENCY_KEY, api.id().to_string()))
     };
     let scale = "/v1/orgs/main/apps/shop/envs/prod/scale";
     for flag in ["plan", "explain", "plan=true"] {
         let nothing = json!({ "process": "nothing", "replicas": 2 });
         assert_eq!(send(&format!("{scale}?{flag}"), nothing).await.1.code, Code::NoSuchProcess);
     }
-    let rows = page(&test_server).await.rows;
+    let rows = page(&api).await.rows;
     let refused: Vec<&str> =
         of(&rows, AuditType::Refused).iter().map(|row| row.request.path.as_str()).collect();
     assert_eq!(
@@ -350,48 +330,47 @@ async fn dry_run_flags_count_only_on_routes_that_support_them() {
     let apply = "/v1/orgs/main/apply?plan=true";
     assert_eq!(send(apply, json!({ "env": "prod" })).await.0, 400);
     assert_eq!(send("/v1/nodes/one/remove?explain", json!({})).await.1.code, Code::Conflict);
-    assert_eq!(page(&test_server).await.rows.len(), rows.len(), "these only asked");
+    assert_eq!(page(&api).await.rows.len(), rows.len(), "these only asked");
 }
 
 #[tokio::test]
 async fn executed_request_stays_one_row_when_its_id_is_reused() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    let executed = test_server.apply("registry.test/shop:1").await.request_id;
-    add_member(&test_server, "ann").await;
-    let answer = login(&test_server).header(routes::IDEMPOTENCY_KEY, executed.to_string()).send().await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let executed = api.apply("registry.test/shop:1").await.request_id;
+    add_member(&api, "ann").await;
+    let answer = login(&api).header(routes::IDEMPOTENCY_KEY, executed.to_string()).send().await;
     assert_eq!(answer.expect("an answer").status(), 200);
-    let (path, id, body) =
-        ("/v1/orgs/main/apps/shop/envs/prod/delete", test_server.id(), ActRequest::default());
-    let token = test_server.owner().explain_act(path, id, &body).await.expect("explained").token;
+    let (path, id, body) = ("/v1/orgs/main/apps/shop/envs/prod/delete", api.id(), ActRequest::default());
+    let token = api.owner().explain_act(path, id, &body).await.expect("explained").token;
     let confirm = (token.as_str(), ConfirmedBy::Script);
-    test_server.owner().run_act::<ActDone>(path, id, Some(confirm), &body).await.expect("deleted");
+    api.owner().run_act::<ActDone>(path, id, Some(confirm), &body).await.expect("deleted");
     let executed = |rows: &[AuditRow]| -> Vec<(Option<holdfast_types::RequestId>, String)> {
         let executed = of(rows, AuditType::Executed);
         executed.iter().map(|row| (row.request.id, row.request.path.clone())).collect()
     };
-    let before = page(&test_server).await.rows;
+    let before = page(&api).await.rows;
     let rows = executed(&before);
     assert!(rows.iter().any(|(_, path)| path == routes::LOGIN.path()), "{rows:?}");
     assert_eq!(rows.iter().filter(|(of, _)| *of == Some(id)).count(), 1, "{before:#?}");
     // A day later its verdict is forgotten.
-    test_server.clock.advance(limits::REQUEST_ID_TTL);
-    let forget = Command::Request(RequestCommand::MoveHorizon { to: test_server.clock.now() });
-    let forgotten = test_server.core.submit(forget, Actor::System, None).await;
+    api.clock.advance(limits::REQUEST_ID_TTL);
+    let forget = Command::Request(RequestCommand::MoveHorizon { to: api.clock.now() });
+    let forgotten = api.core.submit(forget, Actor::System, None).await;
     assert!(matches!(forgotten, Answer::Executed { .. }), "{forgotten:?}");
-    assert!(test_server.core.state().requests.get(id).is_none());
-    assert_eq!(executed(&page(&test_server).await.rows), rows);
+    assert!(api.core.state().requests.get(id).is_none());
+    assert_eq!(executed(&page(&api).await.rows), rows);
 }
 
 #[tokio::test]
 async fn login_is_recorded_with_actor_despite_earlier_flood() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    let ann = add_member(&test_server, "ann").await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let ann = add_member(&api, "ann").await;
     for _ in 0..holdfast_server::FLOOD_LINES + 3 {
-        assert_eq!(problem(test_server.bare("POST", routes::TOKENS.path())).await.0, 401);
+        assert_eq!(problem(api.bare("POST", routes::TOKENS.path())).await.0, 401);
     }
-    assert_eq!(login(&test_server).send().await.expect("an answer").status(), 200);
+    assert_eq!(login(&api).send().await.expect("an answer").status(), 200);
     let only = AuditQuery { actor: Some(ann.to_string()), ..AuditQuery::default() };
-    let rows = test_server.owner().read_with(routes::AUDIT, &[], &only).await.expect("a page").rows;
+    let rows = api.owner().read_with(routes::AUDIT, &[], &only).await.expect("a page").rows;
     let actual: Vec<_> = rows.iter().map(|row| (row.kind, row.outcome, row.request.path.as_str())).collect();
     assert_eq!(actual, [(AuditType::Executed, Outcome::Executed, routes::LOGIN.path())]);
     let body = rows[0].request.body.as_ref().expect("kept");
@@ -401,24 +380,23 @@ async fn login_is_recorded_with_actor_despite_earlier_flood() {
 #[tokio::test]
 async fn rate_limited_requests_do_not_flood_journal() {
     let slow = Options { requests_per_second: 1, requests_burst: 3, ..Options::default() };
-    let test_server = TestServer::audited_with(&SimDisk::new(1), slow).await;
+    let api = TestServer::audited_with(&SimDisk::new(1), slow).await;
     let mut slowed = 0;
     for _ in 0..holdfast_server::FLOOD_LINES * 2 + 10 {
-        slowed += u64::from(
-            problem(test_server.bare("POST", routes::TOKENS.path()).bearer_auth(VIEWER)).await.0 == 429,
-        );
+        slowed +=
+            u64::from(problem(api.bare("POST", routes::TOKENS.path()).bearer_auth(VIEWER)).await.0 == 429);
     }
     assert!(slowed > holdfast_server::FLOOD_LINES, "{slowed}");
     // The owner has a pace as well.
-    let rows = page(&test_server).await.rows;
+    let rows = page(&api).await.rows;
     let limited = rows.iter().filter(|row| row.code.as_deref() == Some("rate_limited")).count();
     assert_eq!(limited as u64, holdfast_server::FLOOD_LINES);
-    test_server.clock.advance(holdfast_server::FLOOD_WINDOW);
+    api.clock.advance(holdfast_server::FLOOD_WINDOW);
     let more = soon("the rest", async {
         loop {
             // Not faster than that.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let rows = page(&test_server).await.rows;
+            let rows = page(&api).await.rows;
             let more = of(&rows, AuditType::More).first().map(|row| (row.reason.clone(), row.more));
             if let Some(more) = more {
                 break more;
@@ -433,21 +411,21 @@ async fn rate_limited_requests_do_not_flood_journal() {
 
 #[tokio::test]
 async fn obsolete_action_is_refused_in_journal_and_response() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
     let (path, body) = ("/v1/nodes/one/disable", ActRequest::default());
-    let (first, second) = (test_server.id(), test_server.id());
+    let (first, second) = (api.id(), api.id());
     let mut tokens = Vec::new();
     for id in [first, second] {
-        tokens.push(test_server.owner().explain_act(path, id, &body).await.expect("explained").token);
+        tokens.push(api.owner().explain_act(path, id, &body).await.expect("explained").token);
     }
     let confirm = |id, token: &str| {
-        let (owner, token, body) = (test_server.owner(), token.to_owned(), body.clone());
+        let (owner, token, body) = (api.owner(), token.to_owned(), body.clone());
         async move { owner.run_act::<ActDone>(path, id, Some((&token, ConfirmedBy::Script)), &body).await }
     };
     confirm(first, &tokens[0]).await.expect("disabled");
     let late = confirm(second, &tokens[1]).await.expect_err("it is disabled already");
     assert_eq!(late.code(), Some(Code::Conflict));
-    let rows = page(&test_server).await.rows;
+    let rows = page(&api).await.rows;
     let of_it: Vec<_> = rows
         .iter()
         .filter(|row| row.request.id == Some(second))

@@ -28,22 +28,18 @@ fn certificate(host: &str, until: i32) -> CertificateRequest {
 }
 
 async fn routed(dir: &Path) -> TestServer {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    test_server.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    api.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
     let mut request = shop("registry.test/shop:1");
     let route = serde_json::json!({ "mode": "http", "host": SHOP, "process": "web", "port": "http" });
     request.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
-    test_server.owner().write(routes::APPLY, &[&"main"], test_server.id(), &request).await.expect("applied");
-    test_server
+    api.owner().write(routes::APPLY, &[&"main"], api.id(), &request).await.expect("applied");
+    api
 }
 
-async fn upload(
-    test_server: &TestServer,
-    org: &str,
-    request: &CertificateRequest,
-) -> Result<(), ClientError> {
-    let client = test_server.client(if org == "main" { OWNER } else { FOREIGN });
-    client.write(routes::CERTIFICATE_UPLOAD, &[&org], test_server.id(), request).await.map(drop)
+async fn upload(api: &TestServer, org: &str, request: &CertificateRequest) -> Result<(), ClientError> {
+    let client = api.client(if org == "main" { OWNER } else { FOREIGN });
+    client.write(routes::CERTIFICATE_UPLOAD, &[&org], api.id(), request).await.map(drop)
 }
 
 async fn row(client: &Client, name: &str) -> CertificateRow {
@@ -51,69 +47,61 @@ async fn row(client: &Client, name: &str) -> CertificateRow {
     rows.into_iter().find(|row| row.name.as_str() == name).expect("listed")
 }
 
-async fn fingerprint(test_server: &TestServer, name: &str) -> Digest {
-    row(&test_server.owner(), name).await.certificate.expect("it has one").fingerprint
+async fn fingerprint(api: &TestServer, name: &str) -> Digest {
+    row(&api.owner(), name).await.certificate.expect("it has one").fingerprint
 }
 
-fn planned(test_server: &TestServer) -> Vec<Digest> {
-    holdfast_domain::node_plans::edge_plan(&test_server.core.state(), "log")
-        .certificates
-        .into_values()
-        .collect()
+fn planned(api: &TestServer) -> Vec<Digest> {
+    holdfast_domain::node_plans::edge_plan(&api.core.state(), "log").certificates.into_values().collect()
 }
 
 #[tokio::test]
 async fn only_edge_gets_keys_and_only_those_in_its_plan() {
     let dir = tempfile::tempdir().expect("a folder");
-    let test_server = routed(dir.path()).await;
-    assert_eq!(row(&test_server.owner(), SHOP).await.state, CertificateState::Missing);
-    assert!(test_server.figures().await.contains("holdfast_certificate_hosts{state=\"missing\"} 1\n"));
+    let api = routed(dir.path()).await;
+    assert_eq!(row(&api.owner(), SHOP).await.state, CertificateState::Missing);
+    assert!(api.figures().await.contains("holdfast_certificate_hosts{state=\"missing\"} 1\n"));
     let own = certificate(SHOP, 2027);
-    upload(&test_server, "main", &own).await.expect("uploaded");
-    upload(&test_server, "main", &certificate("idle.example", 2027)).await.expect("uploaded");
-    assert_eq!(row(&test_server.client(VIEWER), SHOP).await.state, CertificateState::Valid);
-    assert_eq!(row(&test_server.owner(), "idle.example").await.state, CertificateState::Unused);
-    assert!(test_server.figures().await.contains("holdfast_certificate_hosts{state=\"valid\"} 1\n"));
-    let both = [fingerprint(&test_server, SHOP).await, fingerprint(&test_server, "idle.example").await];
-    assert_eq!(planned(&test_server), both[..1]);
+    upload(&api, "main", &own).await.expect("uploaded");
+    upload(&api, "main", &certificate("idle.example", 2027)).await.expect("uploaded");
+    assert_eq!(row(&api.client(VIEWER), SHOP).await.state, CertificateState::Valid);
+    assert_eq!(row(&api.owner(), "idle.example").await.state, CertificateState::Unused);
+    assert!(api.figures().await.contains("holdfast_certificate_hosts{state=\"valid\"} 1\n"));
+    let both = [fingerprint(&api, SHOP).await, fingerprint(&api, "idle.example").await];
+    assert_eq!(planned(&api), both[..1]);
 
     // The old master key is gone after a rotation.
     key_file(dir.path(), &[KEYS[1], KEYS[0]]);
-    test_server.core.rewrap_keys().await.expect("rotated");
+    api.core.rewrap_keys().await.expect("rotated");
     let new = Keyring::new(Source::File(key_file(dir.path(), &KEYS[1..]))).await;
-    new.open(None, test_server.core.state().secrets.own.as_ref().expect("made")).await.expect("wrapped anew");
+    new.open(None, api.core.state().secrets.own.as_ref().expect("made")).await.expect("wrapped anew");
 
-    let fetched = test_server.node(NODE_ONE).certificates(&both).await.expect("an edge");
+    let fetched = api.node(NODE_ONE).certificates(&both).await.expect("an edge");
     assert_eq!(fetched.len(), 1);
     let public = |pem: &str| KeyPair::from_pem(pem).expect("a key").public_key_pem();
     assert_eq!((&fetched[0].fingerprint, public(&fetched[0].key)), (&both[0], public(own.key.reveal())));
     for (secret, code) in [(NODE_TWO, Code::Forbidden), (OWNER, Code::Forbidden)] {
-        assert_eq!(
-            test_server.node(secret).certificates(&both).await.expect_err("no edge").code(),
-            Some(code)
-        );
+        assert_eq!(api.node(secret).certificates(&both).await.expect_err("no edge").code(), Some(code));
     }
     let many: Vec<Digest> =
         (0..=limits::CERTIFICATE_FETCH_BATCH_MAX).map(|n| Digest::from_sha256([n as u8; 32])).collect();
-    assert!(
-        test_server.node(NODE_ONE).certificates(&many[1..]).await.expect("as many as allowed").is_empty()
-    );
-    test_server.node(NODE_ONE).certificates(&many).await.expect_err("too many");
+    assert!(api.node(NODE_ONE).certificates(&many[1..]).await.expect("as many as allowed").is_empty());
+    api.node(NODE_ONE).certificates(&many).await.expect_err("too many");
     let (path, id, body) =
-        (routes::NODE_DISABLE.filled(&["one"]), test_server.id(), serde_json::json!({ "reason": "test" }));
-    let explanation = test_server.owner().explain_act(&path, id, &body).await.expect("explained");
+        (routes::NODE_DISABLE.filled(&["one"]), api.id(), serde_json::json!({ "reason": "test" }));
+    let explanation = api.owner().explain_act(&path, id, &body).await.expect("explained");
     let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));
-    test_server.owner().run_act::<ActDone>(&path, id, confirmed, &body).await.expect("disabled");
-    assert!(test_server.node(NODE_ONE).certificates(&both).await.unwrap_or_default().is_empty());
+    api.owner().run_act::<ActDone>(&path, id, confirmed, &body).await.expect("disabled");
+    assert!(api.node(NODE_ONE).certificates(&both).await.unwrap_or_default().is_empty());
 }
 
 #[tokio::test]
 async fn rejects_invalid_certificate_and_keeps_current_one() {
     let dir = tempfile::tempdir().expect("a folder");
-    let test_server = routed(dir.path()).await;
+    let api = routed(dir.path()).await;
     let good = certificate(SHOP, 2027);
-    upload(&test_server, "main", &good).await.expect("uploaded");
-    let before = planned(&test_server);
+    upload(&api, "main", &good).await.expect("uploaded");
+    let before = planned(&api);
     let unfit = CertificateRequest { key: good.key.clone(), ..certificate(SHOP, 2027) };
     let swapped = CertificateRequest { chain: good.key.clone(), key: good.chain.clone() };
     for (org, request, code, words) in [
@@ -122,19 +110,18 @@ async fn rejects_invalid_certificate_and_keeps_current_one() {
         ("main", certificate(SHOP, 2025), Code::InvalidValue, "expired"),
         ("other", certificate(SHOP, 2027), Code::Conflict, "routed by another org"),
     ] {
-        let error = upload(&test_server, org, &request).await.expect_err("refused");
+        let error = upload(&api, org, &request).await.expect_err("refused");
         assert!(error.code() == Some(code) && error.to_string().contains(words), "{error}");
     }
-    let off =
-        test_server.owner().write(routes::CERTIFICATE_RENEW, &[&"main", &SHOP], test_server.id(), &()).await;
+    let off = api.owner().write(routes::CERTIFICATE_RENEW, &[&"main", &SHOP], api.id(), &()).await;
     assert!(off.expect_err("no CA").to_string().contains("--acme-directory off"));
-    assert_eq!(planned(&test_server), before);
+    assert_eq!(planned(&api), before);
 
     let line = good.key.reveal().lines().nth(2).expect("a line of the key");
-    let stored = test_server.log.read(EventId::ZERO, 1000).expect("the log");
+    let stored = api.log.read(EventId::ZERO, 1000).expect("the log");
     let mut seen = vec![format!("{stored:?}").replace("\\n", "")];
     for path in [routes::EVENTS.path(), routes::AUDIT.path()] {
-        let answer = test_server.bare("GET", path).bearer_auth(OWNER).send().await.expect("an answer");
+        let answer = api.bare("GET", path).bearer_auth(OWNER).send().await.expect("an answer");
         seen.push(answer.text().await.expect("text"));
     }
     assert!(seen[0].contains("BEGIN CERTIFICATE") && seen[1].contains("certificate.uploaded"), "{seen:?}");
@@ -145,48 +132,43 @@ async fn rejects_invalid_certificate_and_keeps_current_one() {
 #[tokio::test]
 async fn a_certificate_of_another_org_is_never_served() {
     let dir = tempfile::tempdir().expect("a folder");
-    let test_server = routed(dir.path()).await;
-    upload(&test_server, "other", &certificate("*.blog.example", 2027)).await.expect("no route has it yet");
+    let api = routed(dir.path()).await;
+    upload(&api, "other", &certificate("*.blog.example", 2027)).await.expect("no route has it yet");
     let mut request = shop("registry.test/shop:1");
     let route =
         serde_json::json!({ "mode": "http", "host": "a.blog.example", "process": "web", "port": "http" });
     request.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
-    test_server
-        .owner()
-        .write(routes::APPLY, &[&"main"], test_server.id(), &request)
+    api.owner()
+        .write(routes::APPLY, &[&"main"], api.id(), &request)
         .await
         .expect("an upload reserves nothing");
-    assert_eq!(planned(&test_server), []);
-    assert_eq!(test_server.owner().rows(routes::CERTIFICATES, &[&"main"]).await.expect("rows").len(), 2);
-    let again = upload(&test_server, "other", &certificate("*.blog.example", 2027)).await;
+    assert_eq!(planned(&api), []);
+    assert_eq!(api.owner().rows(routes::CERTIFICATES, &[&"main"]).await.expect("rows").len(), 2);
+    let again = upload(&api, "other", &certificate("*.blog.example", 2027)).await;
     assert_eq!(again.expect_err("it covers a host of main").code(), Some(Code::Conflict));
 }
 
 #[tokio::test]
 async fn delete_explains_impact_and_is_bound_to_shown_certificate() {
     let dir = tempfile::tempdir().expect("a folder");
-    let test_server = routed(dir.path()).await;
-    upload(&test_server, "main", &certificate(SHOP, 2027)).await.expect("uploaded");
-    let visitor = Visitor::new(&test_server, OWNER).await;
+    let api = routed(dir.path()).await;
+    upload(&api, "main", &certificate(SHOP, 2027)).await.expect("uploaded");
+    let visitor = Visitor::new(&api, OWNER).await;
     assert!(visitor.page("/certificates").await.contains("(uploaded)"));
     let (_, confirmation_page) =
         visitor.send("/certificates", "delete-certificate", &[("host", SHOP), ("reason", "")]).await;
     assert!(confirmation_page.contains("edges stop serving it for shop.example"), "{confirmation_page}");
-    let (owner, nothing) = (test_server.owner(), serde_json::json!({}));
+    let (owner, nothing) = (api.owner(), serde_json::json!({}));
     let path = routes::CERTIFICATE_DELETE.filled(&["main", SHOP]);
     for is_replaced in [true, false] {
-        let id = test_server.id();
+        let id = api.id();
         let explanation = owner.explain_act(&path, id, &nothing).await.expect("explained");
         assert!(explanation.will[1].starts_with("edges stop serving it for shop.example"), "{explanation:?}");
         if is_replaced {
-            upload(&test_server, "main", &certificate(SHOP, 2028)).await.expect("uploaded");
+            upload(&api, "main", &certificate(SHOP, 2028)).await.expect("uploaded");
         }
         let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));
         let done = owner.run_act::<ActDone>(&path, id, confirmed, &nothing).await;
-        assert_eq!(
-            (done.is_ok(), planned(&test_server).is_empty()),
-            (!is_replaced, !is_replaced),
-            "{done:?}"
-        );
+        assert_eq!((done.is_ok(), planned(&api).is_empty()), (!is_replaced, !is_replaced), "{done:?}");
     }
 }

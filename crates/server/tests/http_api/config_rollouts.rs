@@ -53,17 +53,14 @@ fn word(client: &str, event: EventId, release: u32, trouble: Option<&str>) -> Cl
 
 #[tokio::test]
 async fn release_rolls_out_advances_once_and_rolls_back() {
-    let test_server = TestServer::start().await;
-    let (owner, main) = (test_server.owner(), name("main"));
-    let shop = namespace(&test_server.core, ORG, "shop").await;
+    let api = TestServer::start().await;
+    let (owner, main) = (api.owner(), name("main"));
+    let shop = namespace(&api.core, ORG, "shop").await;
     let of: PathParams<'_> = &[&main, &shop];
-    owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("old", ""))
-        .await
-        .expect("written");
+    owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("old", "")).await.expect("written");
     assert_eq!(owner.read(routes::CONFIG_ROLLOUT, of).await.expect("an answer").rollout, None);
     owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("new", "canary;50%;100%"))
+        .write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", "canary;50%;100%"))
         .await
         .expect("written");
     let goes_out =
@@ -71,35 +68,33 @@ async fn release_rolls_out_advances_once_and_rolls_back() {
     assert_eq!((goes_out.release, goes_out.older, goes_out.stage, goes_out.stages.len()), (2, 1, 1, 3));
     let act = |act, stage| RolloutRequest { act, release: 2, stage, why: "orders fail".into() };
     let promote = act(RolloutAct::Promote, Some(1));
-    owner.write(routes::CONFIG_ROLLOUT_STEP, of, test_server.id(), &promote).await.expect("promoted");
+    owner.write(routes::CONFIG_ROLLOUT_STEP, of, api.id(), &promote).await.expect("promoted");
     let stages = Some("10%:10m".parse().expect("stages"));
     owner
-        .write(routes::CONFIG_STAGES, of, test_server.id(), &StagesRequest { stages: stages.clone() })
+        .write(routes::CONFIG_STAGES, of, api.id(), &StagesRequest { stages: stages.clone() })
         .await
         .expect("set");
     assert_eq!(Some(owner.read(routes::CONFIG_ROLLOUT, of).await.expect("an answer").stages), stages);
     let late = owner
-        .write(routes::CONFIG_ROLLOUT_STEP, of, test_server.id(), &promote)
+        .write(routes::CONFIG_ROLLOUT_STEP, of, api.id(), &promote)
         .await
         .expect_err("somebody was faster");
     assert_eq!(late.code(), Some(Code::Conflict), "{late}");
     let blind = act(RolloutAct::Promote, None);
-    let blind = owner
-        .write(routes::CONFIG_ROLLOUT_STEP, of, test_server.id(), &blind)
-        .await
-        .expect_err("of which stage?");
+    let blind =
+        owner.write(routes::CONFIG_ROLLOUT_STEP, of, api.id(), &blind).await.expect_err("of which stage?");
     assert_eq!(blind.code(), Some(Code::InvalidRequest), "{blind}");
     let busy = owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("newer", ""))
+        .write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("newer", ""))
         .await
         .expect_err("one at a time");
     assert!(busy.to_string().contains("finish or abort it first"), "{busy}");
-    let viewer = test_server.client(VIEWER);
+    let viewer = api.client(VIEWER);
     let forbidden =
-        viewer.write(routes::CONFIG_ROLLOUT_STEP, of, test_server.id(), &act(RolloutAct::Abort, None)).await;
+        viewer.write(routes::CONFIG_ROLLOUT_STEP, of, api.id(), &act(RolloutAct::Abort, None)).await;
     assert_eq!(forbidden.expect_err("it only reads").code(), Some(Code::NotAReviewer));
     let receipt = owner
-        .write(routes::CONFIG_ROLLOUT_STEP, of, test_server.id(), &act(RolloutAct::Abort, None))
+        .write(routes::CONFIG_ROLLOUT_STEP, of, api.id(), &act(RolloutAct::Abort, None))
         .await
         .expect("aborted");
     assert_eq!(receipt.events[0].kind, "rollout.aborted");
@@ -108,39 +103,32 @@ async fn release_rolls_out_advances_once_and_rolls_back() {
 
 #[tokio::test]
 async fn rejects_stage_percentage_without_percent_sign() {
-    let test_server = TestServer::start().await;
-    let (owner, main) = (test_server.owner(), name("main"));
-    let shop = namespace(&test_server.core, ORG, "shop").await;
+    let api = TestServer::start().await;
+    let (owner, main) = (api.owner(), name("main"));
+    let shop = namespace(&api.core, ORG, "shop").await;
     let of: PathParams<'_> = &[&main, &shop];
-    let written = owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("new", "10:10m;50:30m"))
-        .await;
+    let written =
+        owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", "10:10m;50:30m")).await;
     let stages = Some("canary;50:30m".parse().expect("stages"));
-    let set = owner.write(routes::CONFIG_STAGES, of, test_server.id(), &StagesRequest { stages }).await;
+    let set = owner.write(routes::CONFIG_STAGES, of, api.id(), &StagesRequest { stages }).await;
     for refused in [written.expect_err("nobody is called 10"), set.expect_err("nobody is called 50")] {
         assert_eq!(refused.code(), Some(Code::InvalidRequest), "{refused}");
         assert!(refused.to_string().contains("a number is no client"), "{refused}");
     }
     owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("new", "canary-10,10%:10m"))
+        .write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", "canary-10,10%:10m"))
         .await
         .expect("written");
 }
 
 #[tokio::test]
 async fn explain_shows_client_view_during_rollout() {
-    let test_server = TestServer::start().await;
-    let (owner, main) = (test_server.owner(), name("main"));
-    let shop = namespace(&test_server.core, ORG, "shop").await;
+    let api = TestServer::start().await;
+    let (owner, main) = (api.owner(), name("main"));
+    let shop = namespace(&api.core, ORG, "shop").await;
     let of: PathParams<'_> = &[&main, &shop];
-    owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("old", ""))
-        .await
-        .expect("written");
-    owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("new", "canary"))
-        .await
-        .expect("written");
+    owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("old", "")).await.expect("written");
+    owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", "canary")).await.expect("written");
     for (client, value, release) in [(None, "old", 1), (Some("web"), "old", 1), (Some("canary"), "new", 2)] {
         let query = ExplainQuery { client: client.map(|id| id.parse().expect("an id")), at_least: None };
         let layers =
@@ -152,17 +140,14 @@ async fn explain_shows_client_view_during_rollout() {
 
 #[tokio::test]
 async fn clients_report_current_release_and_receive_target() {
-    let test_server = TestServer::start().await;
-    let (owner, viewer, main) = (test_server.owner(), test_server.client(VIEWER), name("main"));
-    let shop = namespace(&test_server.core, ORG, "shop").await;
-    let eu = namespace(&test_server.core, ORG, "shop/eu").await;
+    let api = TestServer::start().await;
+    let (owner, viewer, main) = (api.owner(), api.client(VIEWER), name("main"));
+    let shop = namespace(&api.core, ORG, "shop").await;
+    let eu = namespace(&api.core, ORG, "shop/eu").await;
     let of: PathParams<'_> = &[&main, &shop];
-    owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("old", ""))
-        .await
-        .expect("written");
+    owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("old", "")).await.expect("written");
     let receipt = owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("new", "canary"))
+        .write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", "canary"))
         .await
         .expect("written");
     // Any reader may report its release.
@@ -189,31 +174,26 @@ async fn clients_report_current_release_and_receive_target() {
         .post(routes::CONFIG_CLIENT_HEARD, of, &word("web", receipt.event, 1, Some(&"x".repeat(257))))
         .await;
     assert_eq!(long.expect_err("too long").code(), Some(Code::InvalidRequest));
-    let foreign = test_server
-        .client(FOREIGN)
-        .post(routes::CONFIG_CLIENT_HEARD, of, &word("web", receipt.event, 1, None))
-        .await;
+    let foreign =
+        api.client(FOREIGN).post(routes::CONFIG_CLIENT_HEARD, of, &word("web", receipt.event, 1, None)).await;
     assert_eq!(foreign.expect_err("of another org").code(), Some(Code::NotFound));
 }
 
 #[tokio::test]
 async fn reader_cannot_report_for_other_client_or_node() {
-    let test_server = TestServer::start().await;
-    let (owner, viewer, main) = (test_server.owner(), test_server.client(VIEWER), name("main"));
-    let shop = namespace(&test_server.core, ORG, "shop").await;
+    let api = TestServer::start().await;
+    let (owner, viewer, main) = (api.owner(), api.client(VIEWER), name("main"));
+    let shop = namespace(&api.core, ORG, "shop").await;
     let of: PathParams<'_> = &[&main, &shop];
-    owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("old", ""))
-        .await
-        .expect("written");
+    owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("old", "")).await.expect("written");
     let mut request = crate::http_api::test_server::shop("registry.test/shop:1");
     request.manifest.config.namespaces = vec![shop.clone()];
-    owner.write(routes::APPLY, &[&main], test_server.id(), &request).await.expect("applied");
-    test_server.place(ONE).await;
-    let node = test_server.core.state().nodes[&ONE].name.clone();
+    owner.write(routes::APPLY, &[&main], api.id(), &request).await.expect("applied");
+    api.place(ONE).await;
+    let node = api.core.state().nodes[&ONE].name.clone();
     let stages = format!("canary,{node}");
     let receipt = owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("new", &stages))
+        .write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", &stages))
         .await
         .expect("written");
     let bad = |client: &str| word(client, receipt.event, 2, Some("nothing is well"));
@@ -231,7 +211,7 @@ async fn reader_cannot_report_for_other_client_or_node() {
         .await
         .expect("nobody has spoken for it so far");
     let of_node = word("any", receipt.event, 2, None);
-    test_server.node(NODE_ONE).say_config(of, &of_node).await.expect("it speaks for itself");
+    api.node(NODE_ONE).say_config(of, &of_node).await.expect("it speaks for itself");
     let refused = viewer
         .post(routes::CONFIG_CLIENT_HEARD, of, &bad(node.as_str()))
         .await
@@ -244,24 +224,21 @@ async fn reader_cannot_report_for_other_client_or_node() {
 
 #[tokio::test]
 async fn node_is_one_client_identified_by_its_name() {
-    let test_server = TestServer::start().await;
-    let (owner, main) = (test_server.owner(), name("main"));
-    let shop = namespace(&test_server.core, ORG, "shop").await;
+    let api = TestServer::start().await;
+    let (owner, main) = (api.owner(), name("main"));
+    let shop = namespace(&api.core, ORG, "shop").await;
     let of: PathParams<'_> = &[&main, &shop];
-    owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("old", ""))
-        .await
-        .expect("written");
+    owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("old", "")).await.expect("written");
     let mut request = crate::http_api::test_server::shop("registry.test/shop:1");
     request.manifest.config.namespaces = vec![shop.clone()];
-    owner.write(routes::APPLY, &[&main], test_server.id(), &request).await.expect("applied");
-    test_server.place(ONE).await;
-    let called = test_server.core.state().nodes[&ONE].name.clone();
+    owner.write(routes::APPLY, &[&main], api.id(), &request).await.expect("applied");
+    api.place(ONE).await;
+    let called = api.core.state().nodes[&ONE].name.clone();
     let receipt = owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("new", called.as_str()))
+        .write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", called.as_str()))
         .await
         .expect("written");
-    let node = test_server.node(NODE_ONE);
+    let node = api.node(NODE_ONE);
     let pretends = WatchQuery { client: "another".parse().ok(), ..WatchQuery::default() };
     let page = node.config_news(of, &pretends).await.expect("a page");
     assert_eq!(page.news[0].values[0].value, "new");
@@ -270,7 +247,7 @@ async fn node_is_one_client_identified_by_its_name() {
     let rows = owner.rows(routes::CONFIG_CLIENTS, of).await.expect("rows");
     let actual: Vec<_> = rows.iter().map(|row| (row.client.as_str(), row.release, row.wanted)).collect();
     assert_eq!(actual, [(called.as_str(), 2, 2)]);
-    let refused = test_server.node(NODE_TWO).say_config(of, &word("another", receipt.event, 2, None)).await;
+    let refused = api.node(NODE_TWO).say_config(of, &word("another", receipt.event, 2, None)).await;
     assert_eq!(refused.expect_err("nothing of it runs there").code(), Some(Code::NotFound));
 }
 
@@ -300,24 +277,22 @@ impl Watcher<'_> {
 
 #[tokio::test]
 async fn stage_notifies_only_watchers_that_it_reaches() {
-    let test_server = TestServer::start().await;
-    let (owner, main) = (test_server.owner(), name("main"));
-    let shop = namespace(&test_server.core, ORG, "shop").await;
-    let heir = namespace(&test_server.core, ORG, "shop/eu").await;
+    let api = TestServer::start().await;
+    let (owner, main) = (api.owner(), name("main"));
+    let shop = namespace(&api.core, ORG, "shop").await;
+    let heir = namespace(&api.core, ORG, "shop/eu").await;
     let of: PathParams<'_> = &[&main, &shop];
-    let old = owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("old", ""))
-        .await
-        .expect("written");
-    test_server.core.wait_for(old.event).await.expect("seen");
+    let old =
+        owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("old", "")).await.expect("written");
+    api.core.wait_for(old.event).await.expect("seen");
     let below: PathParams<'_> = &[&main, &heir];
-    let watcher = |who| Watcher { client: test_server.owner(), of: below, who, after: None };
+    let watcher = |who| Watcher { client: api.owner(), of: below, who, after: None };
     let [mut canary, mut web, mut nobody] = [Some("canary"), Some("web"), None].map(watcher);
     for each in [&mut canary, &mut web, &mut nobody] {
         assert_eq!(each.told().await.as_deref(), Some("old"));
     }
     owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("new", "canary;100%"))
+        .write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", "canary;100%"))
         .await
         .expect("begun");
     assert_eq!(canary.told().await.as_deref(), Some("new"));
@@ -326,24 +301,21 @@ async fn stage_notifies_only_watchers_that_it_reaches() {
     assert_eq!(late.told().await.as_deref(), Some("new"), "whoever begins gets what it is to have");
     let act = |act, stage| RolloutRequest { act, release: 2, stage, why: String::new() };
     owner
-        .write(routes::CONFIG_ROLLOUT_STEP, of, test_server.id(), &act(RolloutAct::Promote, Some(1)))
+        .write(routes::CONFIG_ROLLOUT_STEP, of, api.id(), &act(RolloutAct::Promote, Some(1)))
         .await
         .expect("promoted");
     assert_eq!(web.told().await.as_deref(), Some("new"));
     assert_eq!((canary.told().await, nobody.told().await), (None, None), "nothing is new to them");
     owner
-        .write(routes::CONFIG_ROLLOUT_STEP, of, test_server.id(), &act(RolloutAct::Finish, None))
+        .write(routes::CONFIG_ROLLOUT_STEP, of, api.id(), &act(RolloutAct::Finish, None))
         .await
         .expect("finished");
     assert_eq!(nobody.told().await.as_deref(), Some("new"));
     assert_eq!((canary.told().await, web.told().await), (None, None));
-    owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &staged("newer", "canary"))
-        .await
-        .expect("begun");
+    owner.write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("newer", "canary")).await.expect("begun");
     assert_eq!(canary.told().await.as_deref(), Some("newer"));
     let abort = RolloutRequest { release: 3, ..act(RolloutAct::Abort, None) };
-    owner.write(routes::CONFIG_ROLLOUT_STEP, of, test_server.id(), &abort).await.expect("aborted");
+    owner.write(routes::CONFIG_ROLLOUT_STEP, of, api.id(), &abort).await.expect("aborted");
     assert_eq!(canary.told().await.as_deref(), Some("new"));
 }
 

@@ -30,33 +30,33 @@ pub const PAGES: [&str; 13] = [
 
 /// A browser that has logged in, as far as the server can tell.
 pub struct Visitor<'a> {
-    test_server: &'a TestServer,
+    api: &'a TestServer,
     pub cookie: String,
     pub csrf: String,
 }
 
 impl<'a> Visitor<'a> {
-    pub async fn new(test_server: &'a TestServer, secret: &str) -> Self {
-        let answer = log_in(test_server, secret).await;
+    pub async fn new(api: &'a TestServer, secret: &str) -> Self {
+        let answer = log_in(api, secret).await;
         assert_eq!(answer.status(), StatusCode::SEE_OTHER);
         assert!(!set_cookie(&answer).contains(secret), "the token is in no cookie");
-        Self::of(test_server, &answer)
+        Self::of(api, &answer)
     }
 
     /// Logs in again, so that it may create tokens, users and roles.
     pub async fn again(self, secret: &str) -> Self {
-        Self::of(self.test_server, &enter(self.test_server, Some(&self), &[("token", secret)]).await)
+        Self::of(self.api, &enter(self.api, Some(&self), &[("token", secret)]).await)
     }
 
     /// The one that an answer lets in.
-    pub fn of(test_server: &'a TestServer, answer: &Response) -> Self {
+    pub fn of(api: &'a TestServer, answer: &Response) -> Self {
         let cookie = set_cookie(answer);
         assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
         assert!(!cookie.contains("Domain"), "for the host that was asked only: {cookie}");
         let cookie = cookie.split(';').next().expect("a pair").to_owned();
         assert!(cookie.starts_with("holdfast="), "one cookie, whatever somebody logs in with: {cookie}");
         let csrf = answer.headers()["location"].to_str().expect("text").split('/').nth(2);
-        Self { test_server, cookie, csrf: csrf.expect("a token").to_owned() }
+        Self { api, cookie, csrf: csrf.expect("a token").to_owned() }
     }
 
     /// The path of a page in its session.
@@ -65,12 +65,12 @@ impl<'a> Visitor<'a> {
     }
 
     fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
-        self.test_server.bare(method, &self.path(path)).header("cookie", &self.cookie)
+        self.api.bare(method, &self.path(path)).header("cookie", &self.cookie)
     }
 
     /// A call of the API from one of its pages.
     pub fn api(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
-        let request = self.test_server.bare(method, path).header("cookie", &self.cookie);
+        let request = self.api.bare(method, path).header("cookie", &self.cookie);
         request.header(routes::CSRF, &self.csrf).header("sec-fetch-site", "same-origin")
     }
 
@@ -149,19 +149,14 @@ fn set_cookie(answer: &Response) -> String {
     answer.headers()["set-cookie"].to_str().expect("text").to_owned()
 }
 
-async fn log_in(test_server: &TestServer, secret: &str) -> Response {
-    enter(test_server, None, &[("token", secret), ("to", "/nodes")]).await
+async fn log_in(api: &TestServer, secret: &str) -> Response {
+    enter(api, None, &[("token", secret), ("to", "/nodes")]).await
 }
 
 /// Sends the form of a login, from a page of a session if there is one.
-pub async fn enter(
-    test_server: &TestServer,
-    from: Option<&Visitor<'_>>,
-    fields: &[(&str, &str)],
-) -> Response {
+pub async fn enter(api: &TestServer, from: Option<&Visitor<'_>>, fields: &[(&str, &str)]) -> Response {
     let (path, cookie) = from.map_or(("/login".to_owned(), ""), |from| (from.path("/login"), &from.cookie));
-    let request =
-        unmoved().post(format!("{}{path}", test_server.url())).header("sec-fetch-site", "same-origin");
+    let request = unmoved().post(format!("{}{path}", api.url())).header("sec-fetch-site", "same-origin");
     let request =
         request.header("content-type", "application/x-www-form-urlencoded").header("cookie", cookie);
     request.body(encoded(fields)).send().await.expect("an answer")
@@ -170,12 +165,10 @@ pub async fn enter(
 pub const PASSWORD: &str = "correct horse battery";
 
 /// Adds a member.
-pub async fn member(test_server: &TestServer, called: &str, role: &str) {
+pub async fn member(api: &TestServer, called: &str, role: &str) {
     let member = serde_json::json!({ "name": called, "role": role, "password": PASSWORD }).to_string();
-    let request =
-        test_server.bare("POST", holdfast_api::routes::MEMBERS.path()).bearer_auth(OWNER).body(member);
-    let added =
-        request.header(holdfast_api::routes::IDEMPOTENCY_KEY, test_server.id().to_string()).send().await;
+    let request = api.bare("POST", holdfast_api::routes::MEMBERS.path()).bearer_auth(OWNER).body(member);
+    let added = request.header(holdfast_api::routes::IDEMPOTENCY_KEY, api.id().to_string()).send().await;
     assert_eq!(added.expect("an answer").status(), StatusCode::OK);
 }
 
@@ -192,34 +185,34 @@ const SHOP: [(&str, &str); 2] = [("app", "shop"), ("env", "prod")];
 
 #[tokio::test]
 async fn unauthenticated_visit_redirects_and_keeps_return_path() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let rejected = [EXPIRED, REVOKED, JOIN, NODE_ONE, "hf_unknown", "", "a\nb"];
     for secret in rejected {
-        let answer = log_in(&test_server, secret).await;
+        let answer = log_in(&api, secret).await;
         assert!(answer.status().is_client_error(), "{secret:?}: {}", answer.status());
         assert!(!answer.headers().contains_key("set-cookie"), "{secret:?}");
     }
     for path in PAGES {
-        let request = unmoved().get(format!("{}{path}", test_server.url())).header("accept", "text/html");
+        let request = unmoved().get(format!("{}{path}", api.url())).header("accept", "text/html");
         let answer = request.send().await.expect("an answer");
         assert_eq!(answer.status(), StatusCode::SEE_OTHER, "{path}");
         assert!(answer.headers()["location"].to_str().expect("text").starts_with("/login?to=%2F"), "{path}");
     }
-    let posted = test_server.bare("POST", "/do/scale").send().await.expect("an answer");
+    let posted = api.bare("POST", "/do/scale").send().await.expect("an answer");
     assert!(posted.status().is_client_error(), "{}", posted.status());
-    let live = test_server.bare("GET", "/live").send().await.expect("an answer");
+    let live = api.bare("GET", "/live").send().await.expect("an answer");
     assert_eq!(live.status(), StatusCode::UNAUTHORIZED);
-    let answer = log_in(&test_server, OWNER).await;
-    assert_eq!(answer.headers()["location"], Visitor::of(&test_server, &answer).path("/nodes"));
+    let answer = log_in(&api, OWNER).await;
+    assert_eq!(answer.headers()["location"], Visitor::of(&api, &answer).path("/nodes"));
 }
 
 #[tokio::test]
 async fn every_page_is_small_timestamped_and_sets_csp() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/<b>shop:1").await;
-    let instance = test_server.place(ONE).await;
-    let visitor = Visitor::new(&test_server, OWNER).await;
-    let deploy = test_server.core.state().deploys.keys().next().expect("a deploy").to_string();
+    let api = TestServer::start().await;
+    api.apply("registry.test/<b>shop:1").await;
+    let instance = api.place(ONE).await;
+    let visitor = Visitor::new(&api, OWNER).await;
+    let deploy = api.core.state().deploys.keys().next().expect("a deploy").to_string();
     let more = [PROD.to_owned(), format!("{PROD}/deploys/{deploy}"), format!("{PROD}/instances/{instance}")];
     for path in PAGES.map(str::to_owned).iter().chain(&more) {
         let answer = visitor.get(path).await;
@@ -248,7 +241,7 @@ async fn every_page_is_small_timestamped_and_sets_csp() {
             text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
         assert_eq!(loads.len(), 3, "{path}");
         for name in loads {
-            let asset = test_server.bare("GET", &format!("/assets/{name}")).send().await.expect("a file");
+            let asset = api.bare("GET", &format!("/assets/{name}")).send().await.expect("a file");
             assert!(asset.headers()["cache-control"].to_str().expect("text").contains("immutable"), "{name}");
         }
     }
@@ -260,14 +253,14 @@ async fn every_page_is_small_timestamped_and_sets_csp() {
 
 #[tokio::test]
 async fn first_page_loads_under_100_kb() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    test_server.place(ONE).await;
-    let visitor = Visitor::new(&test_server, OWNER).await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    api.place(ONE).await;
+    let visitor = Visitor::new(&api, OWNER).await;
     let text = visitor.page("/").await;
     let mut bytes = text.len();
     for name in text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()) {
-        bytes += test_server
+        bytes += api
             .bare("GET", &format!("/assets/{name}"))
             .send()
             .await
@@ -282,9 +275,9 @@ async fn first_page_loads_under_100_kb() {
 
 #[tokio::test]
 async fn a_form_that_is_sent_twice_runs_once() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let visitor = Visitor::new(&test_server, OWNER).await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let visitor = Visitor::new(&api, OWNER).await;
     let page = visitor.page(PROD).await;
     let id = hidden(&page, "scale", "request_id");
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "5"), ("request_id", &id)]].concat();
@@ -297,20 +290,20 @@ async fn a_form_that_is_sent_twice_runs_once() {
         );
         assert!(text.contains(&format!("/requests?id={id}")), "{text}");
     }
-    let head = test_server.core.head().event;
+    let head = api.core.head().event;
     let (status, _) = visitor.post("scale", &fields).await;
-    assert_eq!((status, test_server.core.head().event), (StatusCode::OK, head), "a reload writes nothing");
-    assert_eq!(test_server.core.state().envs[&test_server.env()].scale[&name("web")], 5);
+    assert_eq!((status, api.core.head().event), (StatusCode::OK, head), "a reload writes nothing");
+    assert_eq!(api.core.state().envs[&api.env()].scale[&name("web")], 5);
     let looked = visitor.page(&format!("/requests?id={id}")).await;
     assert!(looked.contains("executed") && looked.contains(&id), "{looked}");
 }
 
 #[tokio::test]
 async fn rejection_is_shown_verbatim_with_request_outcome() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let visitor = Visitor::new(&test_server, OWNER).await;
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let visitor = Visitor::new(&api, OWNER).await;
+    let head = api.core.head().event;
     let fields = [&SHOP[..], &[("process", "<i>"), ("replicas", "many")]].concat();
     let (status, text) = visitor.send(PROD, "scale", &fields).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
@@ -324,21 +317,21 @@ async fn rejection_is_shown_verbatim_with_request_outcome() {
     assert!(text.contains("no_such_process"), "{text}");
     let (status, _) = visitor.send(PROD, "scale", &[("app", "other"), ("env", "x")]).await;
     assert!(status.is_client_error());
-    assert!(test_server.core.head().event.get() <= head.get() + 1, "but for a verdict nothing is written");
+    assert!(api.core.head().event.get() <= head.get() + 1, "but for a verdict nothing is written");
 }
 
 #[tokio::test]
 async fn form_with_unknown_outcome_retries_as_same_request() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let visitor = Visitor::new(&test_server, OWNER).await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let visitor = Visitor::new(&api, OWNER).await;
     let page = visitor.page(PROD).await;
     let id = hidden(&page, "scale", "request_id");
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "5"), ("request_id", &id)]].concat();
-    test_server.log.hold();
+    api.log.hold();
     let ((status, text), ()) = tokio::join!(visitor.post("scale", &fields), async {
-        test_server.until_held().await;
-        test_server.log.fail_held(holdfast_log::AppendError::Unknown);
+        api.until_held().await;
+        api.log.fail_held(holdfast_log::AppendError::Unknown);
     });
     assert_eq!(status, StatusCode::GATEWAY_TIMEOUT, "{text}");
     assert_eq!(hidden(&text, "scale", "request_id"), id, "{text}");
@@ -347,13 +340,13 @@ async fn form_with_unknown_outcome_retries_as_same_request() {
 
 #[tokio::test]
 async fn rejects_form_from_other_origin_or_session() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let (visitor, other) = (Visitor::new(&test_server, OWNER).await, Visitor::new(&test_server, OWNER).await);
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let (visitor, other) = (Visitor::new(&api, OWNER).await, Visitor::new(&api, OWNER).await);
     let page = visitor.page(PROD).await;
     let id = hidden(&page, "scale", "request_id");
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "7"), ("request_id", &id)]].concat();
-    let head = test_server.core.head().event;
+    let head = api.core.head().event;
     let mixed = Visitor { csrf: visitor.csrf.clone(), ..other };
     assert_eq!(mixed.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED, "another session's token");
     for headers in [
@@ -368,7 +361,7 @@ async fn rejects_form_from_other_origin_or_session() {
         let status = request.send().await.expect("an answer").status();
         assert_eq!(status, StatusCode::FORBIDDEN, "{headers:?}");
     }
-    assert_eq!(test_server.core.head().event, head, "nothing was done");
+    assert_eq!(api.core.head().event, head, "nothing was done");
     let large = "x".repeat(holdfast_console::FORM_BODY + 1);
     let (status, text) = visitor.post("scale", &[("process", &large)]).await;
     assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
@@ -377,15 +370,15 @@ async fn rejects_form_from_other_origin_or_session() {
 
 #[tokio::test]
 async fn viewer_is_read_only() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let viewer = Visitor::new(&test_server, VIEWER).await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let viewer = Visitor::new(&api, VIEWER).await;
     let text = viewer.page(PROD).await;
     assert!(text.contains("read access only") && !text.contains("/do/scale"), "{text}");
     for path in ["/nodes", "/tokens"] {
         assert_eq!(viewer.get(path).await.status(), StatusCode::FORBIDDEN, "{path}");
     }
-    let (head, id) = (test_server.core.head().event, test_server.id().to_string());
+    let (head, id) = (api.core.head().event, api.id().to_string());
     for act in ["scale", "restart", "rollback", "deploy", "drain", "token", "revoke", "promote", "adopt"] {
         let fields =
             [&SHOP[..], &[("process", "web"), ("replicas", "1"), ("node", "one"), ("id", "x")]].concat();
@@ -395,36 +388,36 @@ async fn viewer_is_read_only() {
         let (status, text) = viewer.post(act, &fields).await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{act}: {text}");
     }
-    assert_eq!(test_server.core.head().event, head);
+    assert_eq!(api.core.head().event, head);
     // Another org's owner sees none of this one's.
-    let foreign = Visitor::new(&test_server, FOREIGN).await;
+    let foreign = Visitor::new(&api, FOREIGN).await;
     assert_eq!(foreign.get(PROD).await.status(), StatusCode::NOT_FOUND);
     assert!(!foreign.page("/").await.contains("shop"));
 }
 
 #[tokio::test]
 async fn session_ends_on_token_revocation_timeout_or_logout() {
-    let test_server = TestServer::start().await;
-    let visitor = Visitor::new(&test_server, OWNER).await.again(OWNER).await;
+    let api = TestServer::start().await;
+    let visitor = Visitor::new(&api, OWNER).await.again(OWNER).await;
     let fields = [("name", "short"), ("role", "owner"), ("expires_in", "1h")];
     let (status, text) = visitor.send("/tokens", "token", &fields).await;
     assert_eq!(status, StatusCode::OK, "{text}");
     let secret =
         text.split("class=\"secret\">").nth(1).and_then(|rest| rest.split('<').next()).expect("a secret");
-    let short = Visitor::new(&test_server, secret).await;
+    let short = Visitor::new(&api, secret).await;
     short.page("/").await;
-    test_server.clock.advance(holdfast_types::DurationMs::from_secs(1799));
-    short.page("/").await;
-    visitor.page("/").await;
-    test_server.clock.advance(holdfast_types::DurationMs::from_secs(1799));
+    api.clock.advance(holdfast_types::DurationMs::from_secs(1799));
     short.page("/").await;
     visitor.page("/").await;
-    test_server.clock.advance(holdfast_types::DurationMs::from_secs(10));
+    api.clock.advance(holdfast_types::DurationMs::from_secs(1799));
+    short.page("/").await;
+    visitor.page("/").await;
+    api.clock.advance(holdfast_types::DurationMs::from_secs(10));
     assert!(short.is_out().await, "the token is over, so its session is");
     visitor.page("/").await;
-    test_server.clock.advance(limits::SESSION_IDLE);
+    api.clock.advance(limits::SESSION_IDLE);
     assert!(visitor.is_out().await, "nobody came by");
-    let again = Visitor::new(&test_server, OWNER).await;
+    let again = Visitor::new(&api, OWNER).await;
     Visitor { cookie: again.cookie.clone(), ..visitor }.log_out().await;
     again.page("/").await;
     again.log_out().await;
@@ -433,40 +426,39 @@ async fn session_ends_on_token_revocation_timeout_or_logout() {
 
 #[tokio::test]
 async fn live_stream_signals_each_event_and_ends_with_session() {
-    let test_server = TestServer::start().await;
-    let visitor = Visitor::new(&test_server, VIEWER).await;
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    let visitor = Visitor::new(&api, VIEWER).await;
+    let head = api.core.head().event;
     let mut pulse = visitor.get(&format!("/live?after={head}")).await;
     assert_eq!(pulse.headers()["content-type"], "text/event-stream");
-    test_server.apply("registry.test/shop:1").await;
+    api.apply("registry.test/shop:1").await;
     let first = soon("a pulse", pulse.chunk()).await.expect("bytes").expect("a line");
     let text = String::from_utf8_lossy(&first).into_owned();
     assert!(text.starts_with(&format!("data: {}", EventId::new(head.get() + 1))), "{text}");
     let token = holdfast_types::TokenId::from_u128(22);
-    test_server.owner().order(routes::TOKEN_REVOKE, &[&token], test_server.id()).await.expect("revoked");
+    api.owner().order(routes::TOKEN_REVOKE, &[&token], api.id()).await.expect("revoked");
     soon("the end", async { while let Ok(Some(_)) = pulse.chunk().await {} }).await;
     assert!(visitor.is_out().await);
 }
 
 #[tokio::test]
 async fn user_logs_in_by_password_acts_by_role_and_logs_out() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    member(&test_server, "ann", "developer").await;
-    let enter =
-        async |password: &str| enter(&test_server, None, &[("name", "ann"), ("password", password)]).await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    member(&api, "ann", "developer").await;
+    let enter = async |password: &str| enter(&api, None, &[("name", "ann"), ("password", password)]).await;
     let wrong = enter("a guess at a password").await;
     assert_eq!(wrong.status(), StatusCode::UNAUTHORIZED);
     assert!(!wrong.headers().contains_key("set-cookie"));
     let entered = enter(PASSWORD).await;
     assert_eq!(entered.status(), StatusCode::SEE_OTHER);
-    let ann = Visitor::of(&test_server, &entered);
+    let ann = Visitor::of(&api, &entered);
     assert!(ann.page("/").await.contains("developer in main"));
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "4")]].concat();
     let (status, text) = ann.send(PROD, "scale", &fields).await;
     assert_eq!(status, StatusCode::OK, "{text}");
-    assert_eq!(test_server.core.state().envs[&test_server.env()].scale[&name("web")], 4);
-    let id = test_server.id().to_string();
+    assert_eq!(api.core.state().envs[&api.env()].scale[&name("web")], 4);
+    let id = api.id().to_string();
     let (status, text) = ann.post("drain", &[("node", "one"), ("request_id", &id)]).await;
     assert_eq!(status, StatusCode::FORBIDDEN, "{text}");
     ann.log_out().await;
@@ -481,13 +473,13 @@ fn acts(page: &str) -> impl Iterator<Item = String> {
 
 #[tokio::test]
 async fn form_visibility_matches_api_permissions() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
     let password = holdfast_api::Password::new("correct horse battery");
     let ann =
         holdfast_api::PersonRequest { name: name("ann"), role: TokenRole::Viewer, password: Some(password) };
-    test_server.owner().write(routes::MEMBER_ADD, &[], test_server.id(), &ann).await.expect("a member");
-    let unseen = format!("/requests?id={}", test_server.id());
+    api.owner().write(routes::MEMBER_ADD, &[], api.id(), &ann).await.expect("a member");
+    let unseen = format!("/requests?id={}", api.id());
     let mut shown = Vec::new();
     for role in TokenRole::ALL {
         let request = holdfast_api::TokenRequest {
@@ -497,13 +489,9 @@ async fn form_visibility_matches_api_permissions() {
             expires_in: holdfast_types::DurationMs::from_secs(3600),
             scopes: None,
         };
-        let made = test_server
-            .owner()
-            .write(routes::TOKEN_CREATE, &[], test_server.id(), &request)
-            .await
-            .expect("a token");
+        let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("a token");
         let secret = made.result.secret.expect("a secret");
-        let visitor = Visitor::new(&test_server, &secret).await.again(&secret).await;
+        let visitor = Visitor::new(&api, &secret).await.again(&secret).await;
         let (mut offered, first) = (BTreeSet::new(), visitor.page("/").await);
         for path in PAGES.into_iter().chain([PROD, unseen.as_str()]) {
             let answer = visitor.get(path).await;
@@ -520,7 +508,7 @@ async fn form_visibility_matches_api_permissions() {
     assert!(shown.iter().all(|(_, _, offered)| offered.is_subset(&all)), "an owner may do everything");
     for (role, visitor, offered) in &shown {
         // The target does not exist, so nothing is executed for any caller.
-        let id = test_server.id().to_string();
+        let id = api.id().to_string();
         let places = ["app", "env", "node", "id", "name"].map(|place| (place, "none"));
         let fields = [&places[..], &[("request_id", &id)]].concat();
         for act in &all {
@@ -533,11 +521,11 @@ async fn form_visibility_matches_api_permissions() {
 
 #[tokio::test]
 async fn audit_page_lists_and_filters_attempts() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    let executed = test_server.apply("registry.test/shop:1").await.request_id;
-    let (status, _) = problem(test_server.bare("POST", holdfast_api::routes::TOKENS.path())).await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let executed = api.apply("registry.test/shop:1").await.request_id;
+    let (status, _) = problem(api.bare("POST", holdfast_api::routes::TOKENS.path())).await;
     assert_eq!(status, 401);
-    let visitor = Visitor::new(&test_server, OWNER).await;
+    let visitor = Visitor::new(&api, OWNER).await;
     let all = visitor.page("/audit").await;
     for part in [
         "denied",
@@ -561,15 +549,15 @@ async fn audit_page_lists_and_filters_attempts() {
     );
     let answer = visitor.get("/audit?since=yesterday").await;
     assert_eq!(answer.status(), StatusCode::BAD_REQUEST);
-    let viewer = Visitor::new(&test_server, VIEWER).await;
+    let viewer = Visitor::new(&api, VIEWER).await;
     assert_eq!(viewer.get("/audit").await.status(), StatusCode::FORBIDDEN);
     assert!(!viewer.page("/").await.contains("href=\"/audit\""));
 }
 
 #[tokio::test]
 async fn user_management_and_self_service_forms_work() {
-    let test_server = TestServer::start().await;
-    let owner = Visitor::new(&test_server, OWNER).await.again(OWNER).await;
+    let api = TestServer::start().await;
+    let owner = Visitor::new(&api, OWNER).await.again(OWNER).await;
     let (long, longer) = (" a long password ", "a much longer password");
     let ann = [("name", "ann"), ("role", "viewer"), ("password", long)];
     let (status, text) = owner.send("/members", "add-member", &ann).await;
@@ -577,12 +565,9 @@ async fn user_management_and_self_service_forms_work() {
     assert!(text.contains("holdfast members create ann --role viewer") && !text.contains(long), "{text}");
     let enter = async |password: &str| {
         let fields = [("name", "ann"), ("password", password)];
-        let first = Some(enter(&test_server, None, &fields).await)
-            .filter(|answer| answer.status().is_redirection())?;
-        Some(Visitor::of(
-            &test_server,
-            &enter(&test_server, Some(&Visitor::of(&test_server, &first)), &fields).await,
-        ))
+        let first =
+            Some(enter(&api, None, &fields).await).filter(|answer| answer.status().is_redirection())?;
+        Some(Visitor::of(&api, &enter(&api, Some(&Visitor::of(&api, &first)), &fields).await))
     };
     let visitor = enter(long).await.expect("blanks and all");
     let page = visitor.page("/members").await;
@@ -617,31 +602,30 @@ async fn user_management_and_self_service_forms_work() {
 
 #[tokio::test]
 async fn browser_has_one_session_across_credentials() {
-    let test_server = TestServer::start().await;
-    member(&test_server, "ann", "developer").await;
-    let bearer = Visitor::new(&test_server, VIEWER).await;
-    let failed = enter(&test_server, Some(&bearer), &[("name", "ann"), ("password", "a guess at it")]).await;
+    let api = TestServer::start().await;
+    member(&api, "ann", "developer").await;
+    let bearer = Visitor::new(&api, VIEWER).await;
+    let failed = enter(&api, Some(&bearer), &[("name", "ann"), ("password", "a guess at it")]).await;
     assert_eq!(failed.status(), StatusCode::UNAUTHORIZED);
     assert!(bearer.page("/").await.contains("viewer in main"), "a login that failed ends nothing");
     let ann = [("name", "ann"), ("password", PASSWORD)];
-    let ann = Visitor::of(&test_server, &enter(&test_server, Some(&bearer), &ann).await);
+    let ann = Visitor::of(&api, &enter(&api, Some(&bearer), &ann).await);
     assert!(bearer.is_out().await, "the login of another took its place");
     assert!(ann.page("/").await.contains("developer in main"));
-    let owner = Visitor::of(&test_server, &enter(&test_server, Some(&ann), &[("token", OWNER)]).await);
+    let owner = Visitor::of(&api, &enter(&api, Some(&ann), &[("token", OWNER)]).await);
     assert!(ann.is_out().await, "and so the other way round");
     assert!(owner.page("/").await.contains("owner in main"));
     let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
     let login = owner.api("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
     assert!(login.status().is_success() && owner.is_out().await, "a login of the API too");
     // The session of a token is one for the API as well.
-    let owner = Visitor::new(&test_server, OWNER).await;
-    let apply = owner
-        .api("POST", "/v1/orgs/main/apply")
-        .header(routes::IDEMPOTENCY_KEY, test_server.id().to_string());
+    let owner = Visitor::new(&api, OWNER).await;
+    let apply =
+        owner.api("POST", "/v1/orgs/main/apply").header(routes::IDEMPOTENCY_KEY, api.id().to_string());
     let applied = apply.json(&shop("registry.test/shop:1")).send().await.expect("an answer");
     assert_eq!(applied.status(), StatusCode::OK);
     // A cross-site request cannot log a user out.
-    let foreign = test_server.bare("POST", "/logout").header("sec-fetch-site", "cross-site");
+    let foreign = api.bare("POST", "/logout").header("sec-fetch-site", "cross-site");
     let foreign = foreign.send().await.expect("an answer");
     assert_eq!(foreign.status(), StatusCode::FORBIDDEN);
     assert!(!foreign.headers().contains_key("set-cookie"));
@@ -649,14 +633,14 @@ async fn browser_has_one_session_across_credentials() {
 
 #[tokio::test]
 async fn open_page_does_not_prevent_idle_timeout() {
-    let test_server = TestServer::start().await;
-    member(&test_server, "ann", "developer").await;
-    let entered = enter(&test_server, None, &[("name", "ann"), ("password", PASSWORD)]).await;
-    let (ann, bearer) = (Visitor::of(&test_server, &entered), Visitor::new(&test_server, VIEWER).await);
+    let api = TestServer::start().await;
+    member(&api, "ann", "developer").await;
+    let entered = enter(&api, None, &[("name", "ann"), ("password", PASSWORD)]).await;
+    let (ann, bearer) = (Visitor::of(&api, &entered), Visitor::new(&api, VIEWER).await);
     let step = holdfast_types::DurationMs::from_secs(300);
     let open_for = async |half_hours: u64| {
         for _ in 0..half_hours * (limits::SESSION_IDLE.as_ms() / step.as_ms()) - 1 {
-            test_server.clock.advance(step);
+            api.clock.advance(step);
             for visitor in [&ann, &bearer] {
                 assert_eq!(visitor.reads_by_itself("/").await, StatusCode::OK);
                 assert_eq!(visitor.get("/live").await.status(), StatusCode::OK);
@@ -667,23 +651,21 @@ async fn open_page_does_not_prevent_idle_timeout() {
     ann.page("/").await;
     bearer.page("/").await;
     open_for(1).await;
-    test_server.clock.advance(step);
+    api.clock.advance(step);
     assert!(ann.is_out().await && bearer.is_out().await, "pages that are open are no visit");
-    let why = unmoved()
-        .get(test_server.url() + &ann.path("/"))
-        .header("cookie", &ann.cookie)
-        .header("accept", "text/html");
+    let why =
+        unmoved().get(api.url() + &ann.path("/")).header("cookie", &ann.cookie).header("accept", "text/html");
     let why = why.send().await.expect("an answer").headers()["location"].to_str().expect("text").to_owned();
     assert!(why.contains("Your%20session%20has%20ended"), "{why}");
 }
 
 #[tokio::test]
 async fn followed_log_ends_with_readers_session() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let instance = test_server.place(ONE).await;
-    let mut messages = attend(&test_server).await;
-    let visitor = Visitor::new(&test_server, OWNER).await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let instance = api.place(ONE).await;
+    let mut messages = attend(&api).await;
+    let visitor = Visitor::new(&api, OWNER).await;
     let path = format!("/instances/{instance}/log?tail=1&follow=true");
     let (log, wish) = tokio::join!(visitor.get(&path), async {
         let wish = ask(&mut messages).await;
@@ -693,7 +675,7 @@ async fn followed_log_ends_with_readers_session() {
             let line = lines.recv().await?;
             Some((bytes::Bytes::from(line), lines))
         });
-        let agent = test_server.node(NODE_ONE);
+        let agent = api.node(NODE_ONE);
         let upload = tokio::spawn(async move { agent.answer_logs(wish.ask, lines.boxed()).await });
         (line, upload)
     });
@@ -719,9 +701,9 @@ async fn followed_log_ends_with_readers_session() {
 
 #[tokio::test]
 async fn login_does_not_redirect_off_host() {
-    let test_server = TestServer::start().await;
-    let host = format!("holdfast.localhost:{}", test_server.address.port());
-    let request = unmoved().post(format!("{}/login", test_server.url())).header("host", &host);
+    let api = TestServer::start().await;
+    let host = format!("holdfast.localhost:{}", api.address.port());
+    let request = unmoved().post(format!("{}/login", api.url())).header("host", &host);
     let request = request.header("content-type", "application/x-www-form-urlencoded");
     let request = request.header("origin", format!("http://{host}"));
     let answer = request.body(encoded(&[("token", OWNER), ("to", "/\t/evil.example")])).send().await;
@@ -729,35 +711,31 @@ async fn login_does_not_redirect_off_host() {
     assert_eq!(answer.status(), StatusCode::SEE_OTHER);
     assert_eq!(
         answer.headers()["location"],
-        Visitor::of(&test_server, &answer).path("/"),
+        Visitor::of(&api, &answer).path("/"),
         "no way to another server"
     );
-    Visitor::of(&test_server, &answer).page("/").await;
-    let form = test_server.bare("GET", "/login?to=/%09/evil.example").send().await.expect("a page");
+    Visitor::of(&api, &answer).page("/").await;
+    let form = api.bare("GET", "/login?to=/%09/evil.example").send().await.expect("a page");
     let form = form.text().await.expect("text");
     assert!(form.contains("name=\"to\" value=\"/\"") && !form.contains("evil"), "{form}");
 }
 
 #[tokio::test]
 async fn web_only_responses_are_audited_like_api_responses() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    test_server.apply("registry.test/shop:1").await;
-    member(&test_server, "ann", "viewer").await;
-    let owner = Visitor::new(&test_server, OWNER).await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    api.apply("registry.test/shop:1").await;
+    member(&api, "ann", "viewer").await;
+    let owner = Visitor::new(&api, OWNER).await;
     for secret in ["hf_unknown", EXPIRED] {
-        assert_eq!(log_in(&test_server, secret).await.status(), StatusCode::UNAUTHORIZED);
+        assert_eq!(log_in(&api, secret).await.status(), StatusCode::UNAUTHORIZED);
     }
     let password = [("name", "ann"), ("password", PASSWORD)];
-    assert_eq!(enter(&test_server, None, &password).await.status(), StatusCode::SEE_OTHER);
+    assert_eq!(enter(&api, None, &password).await.status(), StatusCode::SEE_OTHER);
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "3")]].concat();
     let elsewhere = owner.form("scale", &fields);
     let elsewhere = elsewhere.header("sec-fetch-site", "cross-site").send().await.expect("an answer");
     assert_eq!(elsewhere.status(), StatusCode::FORBIDDEN);
-    let stranger = Visitor {
-        test_server: &test_server,
-        cookie: "holdfast=hf_none".to_owned(),
-        csrf: owner.csrf.clone(),
-    };
+    let stranger = Visitor { api: &api, cookie: "holdfast=hf_none".to_owned(), csrf: owner.csrf.clone() };
     assert_eq!(stranger.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED);
     let mistyped = [("explained", "yes"), ("confirm", "act_1"), ("typed", "shop/beta")];
     let (status, page) = owner.send(PROD, "delete-env", &[&SHOP[..], &mistyped].concat()).await;
@@ -765,7 +743,7 @@ async fn web_only_responses_are_audited_like_api_responses() {
     assert!(!page.contains("has the outcome"), "{page}");
     assert!(owner.log_out().await.status().is_success(), "the page after it");
 
-    let rows = test_server
+    let rows = api
         .owner()
         .read_with(routes::AUDIT, &[], &holdfast_api::AuditQuery::default())
         .await
@@ -778,7 +756,7 @@ async fn web_only_responses_are_audited_like_api_responses() {
         .collect();
     let token = |id| holdfast_types::TokenId::from_u128(id).to_string();
     let (bearer, expired) = (token(21), token(24));
-    let ann = test_server.core.state().person_names[&name("ann")].to_string();
+    let ann = api.core.state().person_names[&name("ann")].to_string();
     let stranger = (Some("unauthenticated"), Some("forbidden"));
     assert_eq!(
         actual,

@@ -6,14 +6,10 @@ use holdfast_api::{EventRow, EventsQuery, SseParser, routes};
 use holdfast_types::{EventId, RequestId};
 use std::time::Duration;
 
-async fn scale(test_server: &TestServer, replicas: u32) {
+async fn scale(api: &TestServer, replicas: u32) {
     let (org, app, env) = place();
     let request = holdfast_api::ScaleRequest { process: name("web"), replicas };
-    test_server
-        .owner()
-        .write(routes::SCALE, &[&org, &app, &env], test_server.id(), &request)
-        .await
-        .expect("scaled");
+    api.owner().write(routes::SCALE, &[&org, &app, &env], api.id(), &request).await.expect("scaled");
 }
 
 async fn page(client: &holdfast_api::Client, after: EventId) -> Vec<EventRow> {
@@ -26,23 +22,23 @@ async fn page(client: &holdfast_api::Client, after: EventId) -> Vec<EventRow> {
 
 #[tokio::test]
 async fn reconnecting_stream_has_no_gaps_or_duplicates() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
     let mut seen: Vec<EventRow> = Vec::new();
     for round in 0..8 {
         let after = seen.last().map(|event| event.id).unwrap_or_default();
-        let mut stream = Box::pin(test_server.owner().event_stream(after).await.expect("a stream"));
-        scale(&test_server, 10 + round).await;
+        let mut stream = Box::pin(api.owner().event_stream(after).await.expect("a stream"));
+        scale(&api, 10 + round).await;
         for _ in 0..5 {
-            if seen.last().map(|event| event.id) == Some(test_server.core.head().event) {
+            if seen.last().map(|event| event.id) == Some(api.core.head().event) {
                 break;
             }
             seen.push(soon("an event", stream.next()).await.expect("goes on").expect("an event"));
         }
     }
     let after = seen.last().expect("some").id;
-    seen.extend(page(&test_server.owner(), after).await);
-    let whole = page(&test_server.owner(), EventId::ZERO).await;
+    seen.extend(page(&api.owner(), after).await);
+    let whole = page(&api.owner(), EventId::ZERO).await;
     assert_eq!(seen, whole);
     let others = whole.iter().map(|event| event.id.get()).collect::<Vec<_>>();
     assert!(others.windows(2).all(|pair| pair[0] < pair[1]));
@@ -50,11 +46,11 @@ async fn reconnecting_stream_has_no_gaps_or_duplicates() {
 
 #[tokio::test]
 async fn stream_resumes_from_last_event_id() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let head = api.core.head().event;
     let last = EventId::new(head.get() - 2);
-    let request = test_server.bare("GET", "/v1/events?after=1").bearer_auth(OWNER);
+    let request = api.bare("GET", "/v1/events?after=1").bearer_auth(OWNER);
     let request = request.header("accept", "text/event-stream").header("last-event-id", last.to_string());
     let response = request.send().await.expect("a stream");
     assert_eq!(response.headers()["content-type"], "text/event-stream");
@@ -69,10 +65,10 @@ async fn stream_resumes_from_last_event_id() {
 
 #[tokio::test]
 async fn a_long_poll_waits_for_the_next_event() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let after = test_server.core.head().event;
-    let client = test_server.owner();
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let after = api.core.head().event;
+    let client = api.owner();
     let waiting = tokio::spawn(async move {
         client
             .read_with(routes::EVENTS, &[], &EventsQuery { after, limit: None, wait: true })
@@ -81,7 +77,7 @@ async fn a_long_poll_waits_for_the_next_event() {
     });
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!waiting.is_finished());
-    scale(&test_server, 4).await;
+    scale(&api, 4).await;
     let page = soon("the page", waiting).await.expect("no panic");
     assert_eq!(page.events[0].id, after.next());
     assert_eq!(page.events[0].kind, "scale.set");
@@ -89,22 +85,22 @@ async fn a_long_poll_waits_for_the_next_event() {
 
 #[tokio::test]
 async fn events_are_org_scoped_and_server_events_owner_only() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
     let kinds = |events: &[EventRow]| events.iter().map(|event| event.kind.clone()).collect::<Vec<_>>();
-    let owner = kinds(&page(&test_server.owner(), EventId::ZERO).await);
+    let owner = kinds(&page(&api.owner(), EventId::ZERO).await);
     assert!(
         ["deploy.started", "node.enrolled", "cluster.created", "token.created"]
             .iter()
             .all(|kind| owner.contains(&(*kind).to_owned()))
     );
-    let viewer = kinds(&page(&test_server.client(VIEWER), EventId::ZERO).await);
+    let viewer = kinds(&page(&api.client(VIEWER), EventId::ZERO).await);
     assert!(viewer.contains(&"deploy.started".to_owned()));
     assert!(
         !viewer.iter().any(|kind| ["node.", "cluster.", "token."].iter().any(|of| kind.starts_with(of))),
         "{viewer:?}"
     );
-    let foreign = page(&test_server.client(FOREIGN), EventId::ZERO).await;
+    let foreign = page(&api.client(FOREIGN), EventId::ZERO).await;
     let text = serde_json::to_string(&foreign).expect("JSON");
     assert!(
         !text.contains("shop") && !text.contains(&holdfast_types::OrgId::from_u128(1).to_string()),
@@ -114,8 +110,8 @@ async fn events_are_org_scoped_and_server_events_owner_only() {
 
 #[tokio::test]
 async fn rejects_cursor_past_log_head() {
-    let test_server = TestServer::start().await;
-    let error = test_server
+    let api = TestServer::start().await;
+    let error = api
         .owner()
         .read_with(routes::EVENTS, &[], &EventsQuery { after: EventId::new(9999), ..EventsQuery::default() })
         .await;
@@ -124,7 +120,7 @@ async fn rejects_cursor_past_log_head() {
 
 #[tokio::test]
 async fn a_stream_ends_with_its_token_and_with_the_server() {
-    let mut test_server = TestServer::start().await;
+    let mut api = TestServer::start().await;
     let request = holdfast_api::TokenRequest {
         name: name("reader"),
         role: holdfast_api::TokenRole::Viewer,
@@ -132,13 +128,11 @@ async fn a_stream_ends_with_its_token_and_with_the_server() {
         expires_in: holdfast_types::DurationMs::from_secs(3600),
         scopes: None,
     };
-    let made =
-        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
-    let reader = test_server.client(&made.result.secret.expect("a secret"));
-    let mut theirs = Box::pin(reader.event_stream(test_server.core.head().event).await.expect("a stream"));
-    test_server
-        .owner()
-        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], test_server.id())
+    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
+    let reader = api.client(&made.result.secret.expect("a secret"));
+    let mut theirs = Box::pin(reader.event_stream(api.core.head().event).await.expect("a stream"));
+    api.owner()
+        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], api.id())
         .await
         .expect("revoked");
     let mut ended = false;
@@ -146,12 +140,11 @@ async fn a_stream_ends_with_its_token_and_with_the_server() {
         ended = next.is_err();
     }
     assert!(ended, "a lost stream is an error to its reader");
-    let mut mine =
-        Box::pin(test_server.owner().event_stream(test_server.core.head().event).await.expect("a stream"));
+    let mut mine = Box::pin(api.owner().event_stream(api.core.head().event).await.expect("a stream"));
     let started = std::time::Instant::now();
-    test_server.shutdown.cancel();
+    api.shutdown.cancel();
     while soon("the end", mine.next()).await.is_some() {}
-    soon("the server", test_server.served.take().expect("served")).await.expect("no panic");
+    soon("the server", api.served.take().expect("served")).await.expect("no panic");
     assert!(
         started.elapsed() < Duration::from_secs(3),
         "streams end with the server: {:?}",
@@ -161,7 +154,7 @@ async fn a_stream_ends_with_its_token_and_with_the_server() {
 
 #[tokio::test]
 async fn a_long_poll_ends_with_its_token() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let request = holdfast_api::TokenRequest {
         name: name("reader"),
         role: holdfast_api::TokenRole::Viewer,
@@ -169,49 +162,44 @@ async fn a_long_poll_ends_with_its_token() {
         expires_in: holdfast_types::DurationMs::from_secs(3600),
         scopes: None,
     };
-    let made =
-        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
-    let after = test_server.core.head().event;
-    let reader = test_server.client(&made.result.secret.expect("a secret"));
+    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
+    let after = api.core.head().event;
+    let reader = api.client(&made.result.secret.expect("a secret"));
     let waiting = tokio::spawn(async move {
         reader.read_with(routes::EVENTS, &[], &EventsQuery { after, limit: None, wait: true }).await.map(drop)
     });
-    test_server.until_streams(1).await;
-    test_server
-        .owner()
-        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], test_server.id())
+    api.until_streams(1).await;
+    api.owner()
+        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], api.id())
         .await
         .expect("revoked");
     // The owner's next event is one that this viewer could have seen.
-    test_server.apply("registry.test/shop:1").await;
+    api.apply("registry.test/shop:1").await;
     let error = soon("an answer", waiting).await.expect("no panic").expect_err("revoked");
     assert_eq!(error.code(), Some(holdfast_api::Code::Unauthenticated));
 }
 
 #[tokio::test]
 async fn event_readers_do_not_use_node_stream_slots() {
-    let test_server = TestServer::with_streams(1, 1).await;
-    let _theirs = test_server.owner().event_stream(EventId::ZERO).await.expect("a stream");
-    let second = test_server.owner().event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
+    let api = TestServer::with_streams(1, 1).await;
+    let _theirs = api.owner().event_stream(EventId::ZERO).await.expect("a stream");
+    let second = api.owner().event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
     assert_eq!(second.code(), Some(holdfast_api::Code::StreamLimit));
-    let mut plans = Box::pin(
-        test_server.node(NODE_ONE).agent_stream(holdfast_types::Generation::ZERO).await.expect("a stream"),
-    );
+    let mut plans =
+        Box::pin(api.node(NODE_ONE).agent_stream(holdfast_types::Generation::ZERO).await.expect("a stream"));
     soon("a plan", plans.next()).await.expect("goes on").expect("a plan");
 }
 
 #[tokio::test]
 async fn stream_count_is_limited() {
-    let test_server = TestServer::with_streams(2, 2).await;
-    let (one, _two) = (
-        test_server.owner().event_stream(EventId::ZERO).await,
-        test_server.owner().event_stream(EventId::ZERO).await,
-    );
-    let third = test_server.owner().event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
+    let api = TestServer::with_streams(2, 2).await;
+    let (one, _two) =
+        (api.owner().event_stream(EventId::ZERO).await, api.owner().event_stream(EventId::ZERO).await);
+    let third = api.owner().event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
     assert_eq!(third.code(), Some(holdfast_api::Code::StreamLimit));
     drop(one);
     for _ in 0..500 {
-        if test_server.owner().event_stream(EventId::ZERO).await.is_ok() {
+        if api.owner().event_stream(EventId::ZERO).await.is_ok() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -221,9 +209,9 @@ async fn stream_count_is_limited() {
 
 #[tokio::test]
 async fn a_request_id_is_found_in_the_events_it_caused() {
-    let test_server = TestServer::start().await;
-    let receipt = test_server.apply("registry.test/shop:1").await;
-    let events = page(&test_server.owner(), EventId::ZERO).await;
+    let api = TestServer::start().await;
+    let receipt = api.apply("registry.test/shop:1").await;
+    let events = page(&api.owner(), EventId::ZERO).await;
     let of_request: Vec<_> =
         events.iter().filter(|event| event.request_id == Some(receipt.request_id)).collect();
     assert_eq!(of_request.len(), receipt.events.len());

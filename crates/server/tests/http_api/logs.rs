@@ -9,8 +9,8 @@ use std::{pin::Pin, time::Duration};
 
 pub type Messages = Pin<Box<dyn Stream<Item = Result<NodeMessage, ClientError>> + Send>>;
 
-pub async fn attend(test_server: &TestServer) -> Messages {
-    Box::pin(test_server.node(NODE_ONE).agent_stream(Generation::ZERO).await.expect("a stream"))
+pub async fn attend(api: &TestServer) -> Messages {
+    Box::pin(api.node(NODE_ONE).agent_stream(Generation::ZERO).await.expect("a stream"))
 }
 
 pub async fn ask(messages: &mut Messages) -> LogsAsk {
@@ -23,17 +23,17 @@ pub async fn ask(messages: &mut Messages) -> LogsAsk {
 }
 
 async fn placed() -> (TestServer, InstanceId) {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let instance = test_server.place(ONE).await;
-    (test_server, instance)
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let instance = api.place(ONE).await;
+    (api, instance)
 }
 
 #[tokio::test]
 async fn a_log_goes_from_the_agent_to_the_reader() {
-    let (test_server, instance) = placed().await;
-    let mut messages = attend(&test_server).await;
-    let reader = test_server.client(VIEWER);
+    let (api, instance) = placed().await;
+    let mut messages = attend(&api).await;
+    let reader = api.client(VIEWER);
     let reading = tokio::spawn(async move {
         let query = LogsQuery { tail: Some(7), ..LogsQuery::default() };
         let stream = reader.logs(&name("main"), instance, query).await.expect("a log");
@@ -44,18 +44,18 @@ async fn a_log_goes_from_the_agent_to_the_reader() {
     assert_eq!((wish.instance, wish.tail_lines, wish.follow), (instance, 7, false));
     let large = Bytes::from(vec![b'x'; 3 << 20]);
     let pieces = futures_util::stream::iter([Bytes::from("first\n"), large.clone(), Bytes::from("last\n")]);
-    test_server.node(NODE_ONE).answer_logs(wish.ask, pieces).await.expect("read");
+    api.node(NODE_ONE).answer_logs(wish.ask, pieces).await.expect("read");
     let read = soon("the log", reading).await.expect("no panic");
     assert_eq!(read, [b"first\n".as_slice(), &large, b"last\n"].concat());
-    let late = test_server.node(NODE_ONE).answer_logs(wish.ask, futures_util::stream::empty()).await;
+    let late = api.node(NODE_ONE).answer_logs(wish.ask, futures_util::stream::empty()).await;
     assert_eq!(late.expect_err("answered").code(), Some(Code::NotFound));
 }
 
 #[tokio::test]
 async fn node_can_answer_only_its_own_log_requests() {
-    let (test_server, instance) = placed().await;
-    let mut messages = attend(&test_server).await;
-    let reader = test_server.owner();
+    let (api, instance) = placed().await;
+    let mut messages = attend(&api).await;
+    let reader = api.owner();
     let reading = tokio::spawn(async move {
         let stream = reader.logs(&name("main"), instance, LogsQuery::default()).await.expect("a log");
         let pieces: Vec<_> = Box::pin(stream).map(|piece| piece.expect("bytes")).collect().await;
@@ -63,24 +63,24 @@ async fn node_can_answer_only_its_own_log_requests() {
     });
     let wish = ask(&mut messages).await;
     let forged = futures_util::stream::iter([Bytes::from("forged")]);
-    let error = test_server.node(NODE_TWO).answer_logs(wish.ask, forged).await.expect_err("not its ask");
+    let error = api.node(NODE_TWO).answer_logs(wish.ask, forged).await.expect_err("not its ask");
     assert_eq!(error.code(), Some(Code::NotFound));
     let own = futures_util::stream::iter([Bytes::from("own")]);
-    test_server.node(NODE_ONE).answer_logs(wish.ask, own).await.expect("read");
+    api.node(NODE_ONE).answer_logs(wish.ask, own).await.expect("read");
     assert_eq!(soon("the log", reading).await.expect("no panic"), b"own");
 }
 
 #[tokio::test]
 async fn reader_disconnect_ends_agent_upload() {
-    let (test_server, instance) = placed().await;
-    let mut messages = attend(&test_server).await;
-    let reader = test_server.owner();
+    let (api, instance) = placed().await;
+    let mut messages = attend(&api).await;
+    let reader = api.owner();
     let opened = tokio::spawn(async move {
         let query = LogsQuery { follow: true, ..LogsQuery::default() };
         Box::pin(reader.logs(&name("main"), instance, query).await.expect("a log"))
     });
     let wish = ask(&mut messages).await;
-    let agent = test_server.node(NODE_ONE);
+    let agent = api.node(NODE_ONE);
     // A log in which nothing happens any more: only the server can end this upload.
     let quiet = futures_util::stream::iter([Bytes::from("line\n")]).chain(futures_util::stream::pending());
     let upload = tokio::spawn(async move { agent.answer_logs(wish.ask, quiet).await });
@@ -93,8 +93,8 @@ async fn reader_disconnect_ends_agent_upload() {
 
 #[tokio::test]
 async fn a_followed_log_ends_with_its_readers_token() {
-    let (test_server, instance) = placed().await;
-    let mut messages = attend(&test_server).await;
+    let (api, instance) = placed().await;
+    let mut messages = attend(&api).await;
     let request = holdfast_api::TokenRequest {
         name: name("reader"),
         role: holdfast_api::TokenRole::Viewer,
@@ -102,22 +102,20 @@ async fn a_followed_log_ends_with_its_readers_token() {
         expires_in: holdfast_types::DurationMs::from_secs(3600),
         scopes: None,
     };
-    let made =
-        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
-    let reader = test_server.client(&made.result.secret.expect("a secret"));
+    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
+    let reader = api.client(&made.result.secret.expect("a secret"));
     let opened = tokio::spawn(async move {
         let query = LogsQuery { follow: true, ..LogsQuery::default() };
         Box::pin(reader.logs(&name("main"), instance, query).await.expect("a log"))
     });
     let wish = ask(&mut messages).await;
-    let agent = test_server.node(NODE_ONE);
+    let agent = api.node(NODE_ONE);
     let quiet = futures_util::stream::iter([Bytes::from("line\n")]).chain(futures_util::stream::pending());
     let upload = tokio::spawn(async move { agent.answer_logs(wish.ask, quiet).await });
     let mut stream = soon("the log", opened).await.expect("no panic");
     assert_eq!(soon("a line", stream.next()).await.expect("goes on").expect("bytes"), "line\n");
-    test_server
-        .owner()
-        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], test_server.id())
+    api.owner()
+        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], api.id())
         .await
         .expect("revoked");
     assert!(soon("the end", stream.next()).await.is_none(), "a quiet log ends too");
@@ -126,23 +124,18 @@ async fn a_followed_log_ends_with_its_readers_token() {
 
 #[tokio::test]
 async fn log_error_names_unresponsive_node() {
-    let (test_server, instance) = placed().await;
-    let error = test_server
-        .owner()
-        .logs(&name("main"), instance, LogsQuery::default())
-        .await
-        .map(drop)
-        .expect_err("nobody");
+    let (api, instance) = placed().await;
+    let error =
+        api.owner().logs(&name("main"), instance, LogsQuery::default()).await.map(drop).expect_err("nobody");
     let ClientError::Problem(problem) = error else { panic!("{error}") };
     assert_eq!(problem.code, Code::Unavailable);
     assert!(problem.detail.contains("node one"), "{problem:?}");
     // One that has just gone is either known to be gone or does not answer: both are bounded.
-    drop(attend(&test_server).await);
-    let (reader, org) = (test_server.owner(), name("main"));
+    drop(attend(&api).await);
+    let (reader, org) = (api.owner(), name("main"));
     let request = reader.logs(&org, instance, LogsQuery::default());
     let error = tokio::time::timeout(Duration::from_secs(15), request).await.expect("bounded").map(drop);
     assert_eq!(error.expect_err("nobody").code(), Some(Code::Unavailable));
-    let foreign =
-        test_server.client(FOREIGN).logs(&name("other"), instance, LogsQuery::default()).await.map(drop);
+    let foreign = api.client(FOREIGN).logs(&name("other"), instance, LogsQuery::default()).await.map(drop);
     assert_eq!(foreign.expect_err("not theirs").code(), Some(Code::NotFound));
 }

@@ -20,19 +20,19 @@ fn at_port(port: u16) -> OverlayReport {
 
 #[tokio::test]
 async fn event_wakes_only_affected_streams() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
     let mut signals = [
-        test_server.core.plan_changes(ONE, NodeRole::Agent),
-        test_server.core.plan_changes(TWO, NodeRole::Agent),
-        test_server.core.plan_changes(ONE, NodeRole::Edge),
-        test_server.core.overlay_changes(),
+        api.core.plan_changes(ONE, NodeRole::Agent),
+        api.core.plan_changes(TWO, NodeRole::Agent),
+        api.core.plan_changes(ONE, NodeRole::Edge),
+        api.core.overlay_changes(),
     ];
     let mut woken = || signals.each_mut().map(|signal| signal.borrow_and_update().has_changed());
 
-    let (one, instance) = (test_server.node(NODE_ONE), test_server.place(ONE).await);
+    let (one, instance) = (api.node(NODE_ONE), api.place(ONE).await);
     assert_eq!(woken(), [true, false, false, false], "a placement concerns its agent");
-    test_server.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     let reach = |sequence, change| vec![Transition { instance, sequence, at: START, change }];
     one.report(reach(1, Change::Booting)).await.expect("taken");
     assert_eq!(woken()[1..], [false, false, false]);
@@ -41,17 +41,16 @@ async fn event_wakes_only_affected_streams() {
     one.overlay_report(&at_port(1)).await.expect("taken");
     assert_eq!(woken()[2..], [false, true], "an endpoint concerns the overlay");
     let viewer = holdfast_types::TokenId::from_u128(22);
-    test_server.owner().order(routes::TOKEN_REVOKE, &[&viewer], test_server.id()).await.expect("revoked");
+    api.owner().order(routes::TOKEN_REVOKE, &[&viewer], api.id()).await.expect("revoked");
     assert_eq!(woken(), [true; 4], "each checks its credential");
 }
 
 #[tokio::test]
 async fn flapping_endpoint_is_rate_limited_and_last_one_kept() {
-    let (test_server, burst) = (TestServer::start().await, holdfast_server::OVERLAY_ANNOUNCE_BURST as u16);
-    let one = test_server.node(NODE_ONE);
-    let recorded =
-        || test_server.core.state().overlay.announced(ONE).map(|announced| announced.endpoint.port());
-    let error = || test_server.core.heartbeats().tunnel(ONE).expect("it has reported").error;
+    let (api, burst) = (TestServer::start().await, holdfast_server::OVERLAY_ANNOUNCE_BURST as u16);
+    let one = api.node(NODE_ONE);
+    let recorded = || api.core.state().overlay.announced(ONE).map(|announced| announced.endpoint.port());
+    let error = || api.core.heartbeats().tunnel(ONE).expect("it has reported").error;
     for _ in 0..burst {
         one.overlay_report(&at_port(0)).await.expect_err("no port; this is not counted");
     }
@@ -61,7 +60,7 @@ async fn flapping_endpoint_is_rate_limited_and_last_one_kept() {
     assert_eq!(recorded(), Some(burst));
     assert!(error().is_some_and(|error| error.contains("changes too often")), "{:?}", error());
 
-    test_server.clock.advance(holdfast_server::OVERLAY_ANNOUNCE_INTERVAL);
+    api.clock.advance(holdfast_server::OVERLAY_ANNOUNCE_INTERVAL);
     one.overlay_report(&at_port(burst * 2)).await.expect("taken");
     assert_eq!((recorded(), error()), (Some(burst * 2), None));
     one.overlay_report(&at_port(1)).await.expect("taken");

@@ -18,7 +18,7 @@ const PASSWORD: &str = "tables of green rain";
 const SUBJECT: &str = "248289761001";
 
 struct OidcFixture {
-    test_server: TestServer,
+    api: TestServer,
     issuer: Issuer,
 }
 
@@ -66,8 +66,8 @@ impl OidcFixture {
         let issuer = Issuer::start(START.as_ms()).await;
         let providers = Some(Settings { url: url.into(), providers: vec![issuer.provider()] });
         let options = Options { providers, ..Options::default() };
-        let test_server = TestServer::audited_with(&holdfast_rt::SimDisk::new(1), options).await;
-        let fixture = Self { test_server, issuer };
+        let api = TestServer::audited_with(&holdfast_rt::SimDisk::new(1), options).await;
+        let fixture = Self { api, issuer };
         fixture.add("ann", None).await;
         fixture.link("ann", SUBJECT).await.expect("linked");
         fixture
@@ -76,23 +76,16 @@ impl OidcFixture {
     async fn add(&self, called: &str, password: Option<&str>) {
         let password = password.map(Password::new);
         let request = PersonRequest { name: name(called), role: TokenRole::Developer, password };
-        self.test_server
-            .owner()
-            .write(routes::MEMBER_ADD, &[], self.test_server.id(), &request)
-            .await
-            .expect("added");
+        self.api.owner().write(routes::MEMBER_ADD, &[], self.api.id(), &request).await.expect("added");
     }
 
     async fn link(&self, called: &str, subject: &str) -> Result<holdfast_api::Receipt, ClientError> {
         let identity = PersonIdentity { issuer: self.issuer.url(), subject: subject.into() };
-        self.test_server
-            .owner()
-            .write(routes::MEMBER_LINK, &[&name(called)], self.test_server.id(), &identity)
-            .await
+        self.api.owner().write(routes::MEMBER_LINK, &[&name(called)], self.api.id(), &identity).await
     }
 
     fn get(&self, path: &str) -> reqwest::RequestBuilder {
-        unmoved().get(format!("{}{path}", self.test_server.url()))
+        unmoved().get(format!("{}{path}", self.api.url()))
     }
 
     async fn begin(&self) -> Sent {
@@ -128,7 +121,7 @@ impl OidcFixture {
     }
 
     async fn status_of(&self, session: &HeaderMap) -> u16 {
-        let request = self.test_server.bare("GET", routes::WHOAMI.path()).headers(session.clone());
+        let request = self.api.bare("GET", routes::WHOAMI.path()).headers(session.clone());
         request.send().await.expect("an answer").status().as_u16()
     }
 }
@@ -151,7 +144,7 @@ async fn linked_user_logs_in_and_returns_to_target() {
     let fixture = OidcFixture::new().await;
     let page = fixture.get("/login?to=%2Fnodes").send().await.expect("an answer").text().await.expect("text");
     assert!(page.contains("href=\"/login/corp?to=%2Fnodes\">Log in with Test Issuer</a>"), "{page}");
-    let head = fixture.test_server.core.head().event;
+    let head = fixture.api.core.head().event;
     let sent = fixture.begin().await;
     let query_string = sent.place.split_once('?').expect("a query").1;
     assert_eq!(
@@ -173,10 +166,10 @@ async fn linked_user_logs_in_and_returns_to_target() {
     );
     assert!(cookies(&answer).iter().any(|line| line.starts_with("holdfast-login=; ")), "taken back");
     let session = seen(answer).await.session.expect("a session");
-    let who = fixture.test_server.bare("GET", routes::WHOAMI.path()).headers(session.clone()).send().await;
+    let who = fixture.api.bare("GET", routes::WHOAMI.path()).headers(session.clone()).send().await;
     let who: holdfast_api::Whoami = who.expect("an answer").json().await.expect("JSON");
     assert_eq!((who.role, who.member, who.token), (TokenRole::Developer, Some(name("ann")), None));
-    assert_eq!(fixture.test_server.core.head().event, head, "a login is nothing for the log");
+    assert_eq!(fixture.api.core.head().event, head, "a login is nothing for the log");
     let page = fixture.get("/").headers(session.clone()).send().await.expect("an answer");
     assert_eq!(page.status(), StatusCode::OK);
     let own = fixture.get("/members").headers(session.clone()).send().await.expect("an answer");
@@ -186,7 +179,7 @@ async fn linked_user_logs_in_and_returns_to_target() {
     let keys = fixture.issuer.asked_for_keys();
     assert!(fixture.log_in(SUBJECT).await.session.is_some());
     assert_eq!(fixture.issuer.asked_for_keys(), keys, "what the provider said is kept for a while");
-    fixture.test_server.clock.advance(holdfast_server::PROVIDER_CACHE_TTL);
+    fixture.api.clock.advance(holdfast_server::PROVIDER_CACHE_TTL);
     fixture.begin().await;
     assert_eq!(fixture.issuer.asked_for_keys(), keys + 1, "and no longer");
 }
@@ -258,7 +251,7 @@ async fn callback_is_single_use_and_bound_to_browser() {
     fixture.back("", &query).await.is_refused_as(Code::LoginExpired);
     let sent = fixture.begin().await;
     let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
-    fixture.test_server.clock.advance(holdfast_server::OIDC_LOGIN_TIMEOUT);
+    fixture.api.clock.advance(holdfast_server::OIDC_LOGIN_TIMEOUT);
     fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
 }
 
@@ -304,15 +297,15 @@ async fn unlinked_subject_gets_hint_and_email_does_not_link() {
     assert_eq!(taken.code(), Some(Code::Conflict));
     let elsewhere = PersonIdentity { issuer: "https://another.example".into(), subject: "o'stranger".into() };
     fixture
-        .test_server
+        .api
         .owner()
-        .write(routes::MEMBER_LINK, &[&name("bea")], fixture.test_server.id(), &elsewhere)
+        .write(routes::MEMBER_LINK, &[&name("bea")], fixture.api.id(), &elsewhere)
         .await
         .expect("linked");
     fixture.log_in("o'stranger").await.is_refused_as(Code::LoginUnlinked);
     fixture.link("bea", "o'stranger").await.expect("linked");
     assert!(fixture.log_in("o'stranger").await.session.is_some());
-    let rows = fixture.test_server.owner().rows(routes::MEMBERS, &[]).await.expect("members");
+    let rows = fixture.api.owner().rows(routes::MEMBERS, &[]).await.expect("members");
     let row = |called| rows.iter().find(|row| row.name == name(called)).expect("listed");
     assert_eq!((row("ann").password, row("bea").password), (false, true));
     assert_eq!(row("ann").identity.as_ref().map(|linked| linked.subject.as_str()), Some(SUBJECT));
@@ -321,15 +314,15 @@ async fn unlinked_subject_gets_hint_and_email_does_not_link() {
 #[tokio::test]
 async fn session_ends_on_unlink_or_removal_and_password_fails() {
     let fixture = OidcFixture::new().await;
-    let (owner, test_server) = (fixture.test_server.owner(), &fixture.test_server);
+    let (owner, api) = (fixture.api.owner(), &fixture.api);
     let session = fixture.log_in(SUBJECT).await.session.expect("a session");
     assert_eq!(fixture.status_of(&session).await, 200);
     for password in ["", "anything at all"] {
         let request = LoginRequest { name: "ann".into(), password: Password::new(password) };
-        let refused = test_server.client("").login(&request, None).await.expect_err("she has none");
+        let refused = api.client("").login(&request, None).await.expect_err("she has none");
         assert_eq!(refused.code(), Some(Code::Unauthenticated));
     }
-    owner.order(routes::MEMBER_UNLINK, &[&name("ann")], test_server.id()).await.expect("unlinked");
+    owner.order(routes::MEMBER_UNLINK, &[&name("ann")], api.id()).await.expect("unlinked");
     assert_eq!(fixture.status_of(&session).await, 401);
     fixture.log_in(SUBJECT).await.is_refused_as(Code::LoginUnlinked);
     fixture.link("ann", SUBJECT).await.expect("linked");
@@ -338,7 +331,7 @@ async fn session_ends_on_unlink_or_removal_and_password_fails() {
     // Removed while the provider is asked.
     let sent = fixture.begin().await;
     let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
-    owner.order(routes::MEMBER_REMOVE, &[&name("ann")], test_server.id()).await.expect("removed");
+    owner.order(routes::MEMBER_REMOVE, &[&name("ann")], api.id()).await.expect("removed");
     fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginUnlinked);
     assert_eq!(fixture.status_of(&session).await, 401);
     // Another user gets the name, but not the identity.
@@ -367,7 +360,7 @@ async fn browser_has_one_session_across_login_methods() {
     assert_eq!(statuses, [401, 200, 200], "the browser's last one, and another browser's");
     let mut opened = vec![second, elsewhere];
     for _ in 0..holdfast_server::SESSIONS_PER_PRINCIPAL_MAX {
-        fixture.test_server.clock.advance(DurationMs::from_ms(1));
+        fixture.api.clock.advance(DurationMs::from_ms(1));
         opened.push(fixture.log_in(SUBJECT).await.session.expect("a session"));
     }
     assert_eq!(fixture.status_of(&opened[0]).await, 401, "one person has a bounded number of them");
@@ -379,7 +372,7 @@ async fn login_outcomes_are_audited_without_secrets() {
     let fixture = OidcFixture::new().await;
     let row_of = async |code: Option<Code>| {
         let rows = fixture
-            .test_server
+            .api
             .owner()
             .read_with(routes::AUDIT, &[], &AuditQuery::default())
             .await
@@ -419,26 +412,21 @@ async fn login_outcomes_are_audited_without_secrets() {
     assert!(fixture.log_in(SUBJECT).await.session.is_some());
     let row = row_of(None).await;
     is(&row, AuditType::Executed, callback);
-    let ann = fixture.test_server.owner().rows(routes::MEMBERS, &[]).await.expect("members").remove(0);
+    let ann = fixture.api.owner().rows(routes::MEMBERS, &[]).await.expect("members").remove(0);
     assert_eq!(row.actor, ann.id.to_string());
     let crossed = fixture.get("/login/corp").header("sec-fetch-site", "cross-site");
     seen(crossed.send().await.expect("an answer")).await.is_refused_as(Code::Forbidden);
     is(&row_of(Some(Code::Forbidden)).await, AuditType::Denied, begun);
     fixture.issuer.makes(Mistake::Down);
-    fixture.test_server.clock.advance(holdfast_server::PROVIDER_CACHE_TTL);
+    fixture.api.clock.advance(holdfast_server::PROVIDER_CACHE_TTL);
     fixture.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
     is(&row_of(Some(Code::ProviderUnavailable)).await, AuditType::Failed, begun);
     let knock = fixture.get("/login/nowhere");
     for _ in 0..holdfast_server::FLOOD_LINES + 5 {
         seen(knock.try_clone().expect("no body").send().await.expect("an answer")).await;
     }
-    let rows = fixture
-        .test_server
-        .owner()
-        .read_with(routes::AUDIT, &[], &AuditQuery::default())
-        .await
-        .expect("a page")
-        .rows;
+    let rows =
+        fixture.api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
     let lines = rows.iter().filter(|row| row.request.path == "/login/nowhere").count() as u64;
     assert!(lines <= holdfast_server::FLOOD_LINES, "who knocks again and again is counted: {lines}");
 }
@@ -448,15 +436,15 @@ async fn linking_requires_permission_to_set_password() {
     let fixture = OidcFixture::new().await;
     let identity = PersonIdentity { issuer: fixture.issuer.url(), subject: "mine".into() };
     let refused = fixture
-        .test_server
+        .api
         .client(VIEWER)
-        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.test_server.id(), &identity)
+        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.api.id(), &identity)
         .await;
     assert_eq!(refused.expect_err("a viewer").code(), Some(Code::Forbidden));
     let foreign = fixture
-        .test_server
+        .api
         .client(FOREIGN)
-        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.test_server.id(), &identity)
+        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.api.id(), &identity)
         .await;
     assert_eq!(foreign.expect_err("another org's").code(), Some(Code::NotFound));
     let request = holdfast_api::TokenRequest {
@@ -466,27 +454,17 @@ async fn linking_requires_permission_to_set_password() {
         expires_in: DurationMs::from_secs(600),
         scopes: None,
     };
-    let made = fixture
-        .test_server
-        .owner()
-        .write(routes::TOKEN_CREATE, &[], fixture.test_server.id(), &request)
-        .await
-        .expect("made");
-    let admin = fixture.test_server.client(&made.result.secret.expect("a secret"));
+    let made =
+        fixture.api.owner().write(routes::TOKEN_CREATE, &[], fixture.api.id(), &request).await.expect("made");
+    let admin = fixture.api.client(&made.result.secret.expect("a secret"));
     let owner = PersonRequest { name: name("bea"), role: TokenRole::Owner, password: None };
-    fixture
-        .test_server
-        .owner()
-        .write(routes::MEMBER_ADD, &[], fixture.test_server.id(), &owner)
-        .await
-        .expect("added");
-    let refused =
-        admin.write(routes::MEMBER_LINK, &[&name("bea")], fixture.test_server.id(), &identity).await;
+    fixture.api.owner().write(routes::MEMBER_ADD, &[], fixture.api.id(), &owner).await.expect("added");
+    let refused = admin.write(routes::MEMBER_LINK, &[&name("bea")], fixture.api.id(), &identity).await;
     assert_eq!(refused.expect_err("an admin is no owner").code(), Some(Code::Forbidden));
-    let refused = admin.order(routes::MEMBER_UNLINK, &[&name("bea")], fixture.test_server.id()).await;
+    let refused = admin.order(routes::MEMBER_UNLINK, &[&name("bea")], fixture.api.id()).await;
     assert_eq!(refused.expect_err("an admin is no owner").code(), Some(Code::Forbidden));
     admin
-        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.test_server.id(), &identity)
+        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.api.id(), &identity)
         .await
         .expect("a developer");
 }
@@ -498,23 +476,18 @@ async fn provider_failure_does_not_block_other_logins() {
     fixture.add("bea", Some(PASSWORD)).await;
     let session = fixture.log_in(SUBJECT).await.session.expect("a session");
     for mistake in [Down, HugeDiscovery, HugeKeys, RedirectedDiscovery, DiscoveryOfAnother, ElsewhereLogin] {
-        fixture.test_server.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
+        fixture.api.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
         assert_eq!(fixture.status_of(&session).await, 200);
-        fixture.test_server.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
+        fixture.api.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
         assert_eq!(fixture.status_of(&session).await, 200);
-        fixture.test_server.clock.advance(DurationMs::from_secs(60));
+        fixture.api.clock.advance(DurationMs::from_secs(60));
         assert_eq!(fixture.status_of(&session).await, 200);
         fixture.issuer.makes(mistake);
         fixture.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
         eprintln!("{mistake:?}");
     }
     let request = LoginRequest { name: "bea".into(), password: Password::new(PASSWORD) };
-    fixture
-        .test_server
-        .client("")
-        .login(&request, Default::default())
-        .await
-        .expect("a password needs no provider");
+    fixture.api.client("").login(&request, Default::default()).await.expect("a password needs no provider");
     assert_eq!(fixture.status_of(&session).await, 200);
     fixture.issuer.makes(ElsewhereToken);
     let sent = fixture.begin().await;
@@ -559,5 +532,5 @@ async fn login_requires_same_origin_and_sets_host_cookie() {
     let plain = TestServer::start().await;
     let page = plain.bare("GET", "/login").send().await.expect("an answer").text().await.expect("text");
     assert!(!page.contains("Log in with <") && !page.contains("/login/"), "no provider, no link");
-    assert!(fixture.test_server.clock.now() >= START);
+    assert!(fixture.api.clock.now() >= START);
 }

@@ -8,44 +8,39 @@ fn labels(text: &str) -> Labels {
     text.split_whitespace().map(|label| holdfast_types::parse_label(label).expect("a label")).collect()
 }
 
-async fn row(test_server: &TestServer, called: &str) -> NodeRow {
-    let rows = test_server.owner().rows(routes::NODES, &[]).await.expect("nodes");
+async fn row(api: &TestServer, called: &str) -> NodeRow {
+    let rows = api.owner().rows(routes::NODES, &[]).await.expect("nodes");
     rows.into_iter().find(|row| row.name == name(called)).expect("listed")
 }
 
 #[tokio::test]
 async fn labels_are_set_at_enrolment_and_editable() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let request = serde_json::json!({
         "join_token": JOIN, "name": "three", "roles": [NodeRole::Agent], "capacity": capacity(),
         "labels": { "zone": "a", "disk": "hdd" },
     });
     let request: EnrolRequest = serde_json::from_value(request).expect("a request");
-    NodeClient::enrol(&test_server.url(), test_server.id(), &request).await.expect("enrolled");
-    assert_eq!(row(&test_server, "three").await.labels, labels("zone=a disk=hdd"));
+    NodeClient::enrol(&api.url(), api.id(), &request).await.expect("enrolled");
+    assert_eq!(row(&api, "three").await.labels, labels("zone=a disk=hdd"));
     let change =
         NodeSettings { labels: labels("gpu=yes"), remove_labels: vec![name("disk")], drain_parallel: None };
-    test_server
-        .client(VIEWER)
-        .write(routes::NODE_SETTINGS, &[&"three"], test_server.id(), &change)
+    api.client(VIEWER)
+        .write(routes::NODE_SETTINGS, &[&"three"], api.id(), &change)
         .await
         .expect_err("a viewer");
-    test_server
-        .owner()
-        .write(routes::NODE_SETTINGS, &[&"three"], test_server.id(), &change)
-        .await
-        .expect("changed");
-    assert_eq!(row(&test_server, "three").await.labels, labels("zone=a gpu=yes"));
+    api.owner().write(routes::NODE_SETTINGS, &[&"three"], api.id(), &change).await.expect("changed");
+    assert_eq!(row(&api, "three").await.labels, labels("zone=a gpu=yes"));
 }
 
 #[tokio::test]
 async fn plan_shows_rule_changes_and_warns_if_unsatisfiable() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
     let mut request = shop("registry.test/shop:1");
     let rules = &mut request.manifest.processes.get_mut("web").expect("declared").placement;
     (rules.require, rules.one_per_host) = (labels("disk=ssd"), true);
-    let plan = test_server.owner().plan(&name("main"), &request).await.expect("a plan");
+    let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
     let paths: Vec<&str> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(paths, ["processes.web.placement.require.disk", "processes.web.placement.one_per_host"]);
     assert!(plan.warnings[0].starts_with("web requires disk=ssd, which no active node has"), "{plan:?}");
@@ -53,16 +48,16 @@ async fn plan_shows_rule_changes_and_warns_if_unsatisfiable() {
 
 #[tokio::test]
 async fn a_stuck_drain_is_listed_explained_and_counted() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let instance = test_server.place(TWO).await;
-    assert!(test_server.figures().await.contains("\nholdfast_drains_stuck 0\n"));
-    test_server.owner().order(routes::NODE_DRAIN, &[&"two"], test_server.id()).await.expect("draining");
-    let drain = row(&test_server, "two").await.drain.expect("it drains").to_string();
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let instance = api.place(TWO).await;
+    assert!(api.figures().await.contains("\nholdfast_drains_stuck 0\n"));
+    api.owner().order(routes::NODE_DRAIN, &[&"two"], api.id()).await.expect("draining");
+    let drain = row(&api, "two").await.drain.expect("it drains").to_string();
     assert!(drain.starts_with("drain stuck with 1 left: its agent is silent"), "{drain}");
-    assert!(test_server.figures().await.contains("\nholdfast_drains_stuck 1\n"));
+    assert!(api.figures().await.contains("\nholdfast_drains_stuck 1\n"));
     let (org, app, env) = place();
-    let explained = test_server.owner().read(routes::EXPLAIN, &[&org, &app, &env]).await.expect("explained");
+    let explained = api.owner().read(routes::EXPLAIN, &[&org, &app, &env]).await.expect("explained");
     let first = &explained.placement[0];
     assert_eq!(
         (first.instances.as_slice(), first.why.as_str()),

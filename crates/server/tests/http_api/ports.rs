@@ -16,7 +16,7 @@ fn on(port: u16) -> ApplyRequest {
     request
 }
 
-async fn developer(test_server: &TestServer) -> Client {
+async fn developer(api: &TestServer) -> Client {
     let request = TokenRequest {
         name: name("dev"),
         role: TokenRole::Developer,
@@ -24,13 +24,12 @@ async fn developer(test_server: &TestServer) -> Client {
         expires_in: DurationMs::from_secs(3600),
         scopes: None,
     };
-    let made =
-        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
-    test_server.client(&made.result.secret.expect("a secret"))
+    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
+    api.client(&made.result.secret.expect("a secret"))
 }
 
 /// The edge of node one says what its machine listens on; what it is told of ports.
-async fn listens(test_server: &TestServer, own: &[u16], others: &[u16]) -> Option<BTreeSet<u16>> {
+async fn listens(api: &TestServer, own: &[u16], others: &[u16]) -> Option<BTreeSet<u16>> {
     let set = |ports: &[u16]| ports.iter().copied().collect();
     let lease = Lease {
         role: NodeRole::Edge,
@@ -49,11 +48,11 @@ async fn listens(test_server: &TestServer, own: &[u16], others: &[u16]) -> Optio
         images: None,
         volumes: None,
     };
-    test_server.node(NODE_ONE).renew(&lease).await.expect("renewed").reserved
+    api.node(NODE_ONE).renew(&lease).await.expect("renewed").reserved
 }
 
-async fn refused(test_server: &TestServer, client: &Client, request: &ApplyRequest) -> Problem {
-    let answer = client.write(routes::APPLY, &[&name("main")], test_server.id(), request).await;
+async fn refused(api: &TestServer, client: &Client, request: &ApplyRequest) -> Problem {
+    let answer = client.write(routes::APPLY, &[&name("main")], api.id(), request).await;
     match answer.expect_err("refused") {
         holdfast_api::ClientError::Problem(problem) => *problem,
         other => panic!("no problem: {other}"),
@@ -62,12 +61,12 @@ async fn refused(test_server: &TestServer, client: &Client, request: &ApplyReque
 
 #[tokio::test]
 async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
-    let test_server = TestServer::start().await;
-    let (developer, owner) = (developer(&test_server).await, test_server.owner());
-    test_server.core.heartbeats().set_ports([17_070].into(), Default::default());
-    assert_eq!(listens(&test_server, &[443], &[5432]).await, None, "the agent beside it may use others");
-    test_server.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
-    assert_eq!(listens(&test_server, &[443], &[5432]).await, Some([443, 17_070].into()));
+    let api = TestServer::start().await;
+    let (developer, owner) = (developer(&api).await, api.owner());
+    api.core.heartbeats().set_ports([17_070].into(), Default::default());
+    assert_eq!(listens(&api, &[443], &[5432]).await, None, "the agent beside it may use others");
+    api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    assert_eq!(listens(&api, &[443], &[5432]).await, Some([443, 17_070].into()));
 
     for (client, port, code, next) in [
         (&owner, 7070, Code::InvalidManifest, "choose another one, as from 10000-29999"),
@@ -76,7 +75,7 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
         (&developer, 5433, Code::Forbidden, "choose one from 10000-29999, or have an owner"),
         (&owner, 5432, Code::ConfirmationRequired, "holdfast apply --take-port 5432"),
     ] {
-        let problem = refused(&test_server, client, &on(port)).await;
+        let problem = refused(&api, client, &on(port)).await;
         assert_eq!(problem.code, code, "{port}: {problem:?}");
         assert!(problem.detail.contains(next), "{problem:?}");
         // What wants only a yes is shown with the plan, whatever else is refused at once.
@@ -88,7 +87,7 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
             Err(error) => assert!(error.to_string().contains(&problem.detail), "{port}: {error}"),
         }
     }
-    let reserved = refused(&test_server, &owner, &on(7070)).await;
+    let reserved = refused(&api, &owner, &on(7070)).await;
     assert_eq!(reserved.path.as_deref(), Some("routes[1].listen"));
 
     let confirmed = ApplyRequest { take_ports: [5432].into(), ..on(5432) };
@@ -97,7 +96,7 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
         plan.ports_in_use.is_empty() && !plan.warnings.iter().any(|text| text.contains("5432")),
         "{plan:?}"
     );
-    owner.write(routes::APPLY, &[&name("main")], test_server.id(), &confirmed).await.expect("confirmed");
+    owner.write(routes::APPLY, &[&name("main")], api.id(), &confirmed).await.expect("confirmed");
     let routes = owner.rows(routes::ROUTES, &[&name("main")]).await.expect("routes");
     let why = routes.iter().find(|route| route.listen == Some(5432)).and_then(|route| route.why.clone());
     assert!(why.expect("it waits for the port").contains("of node one"), "{routes:?}");
@@ -106,15 +105,15 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
 /// What an edge knows must not be missed by being quick.
 #[tokio::test]
 async fn fresh_server_queries_edges_before_allocating_port() {
-    let test_server = TestServer::start().await;
-    let owner = test_server.owner();
+    let api = TestServer::start().await;
+    let owner = api.owner();
     let (request, org): (_, holdfast_api::operation::PathParams<'_>) = (on(5432), &[&name("main")]);
-    let applied = owner.write(routes::APPLY, org, test_server.id(), &request);
+    let applied = owner.write(routes::APPLY, org, api.id(), &request);
     let concurrent_write = async {
-        while test_server.registry.asked.load(Ordering::SeqCst) == 0 {
+        while api.registry.asked.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
-        listens(&test_server, &[443], &[5432]).await
+        listens(&api, &[443], &[5432]).await
     };
     let (applied, _) = soon("the apply is answered", async { tokio::join!(applied, concurrent_write) }).await;
     let error = applied.expect_err("the port is in use");

@@ -24,9 +24,9 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn start(test_server: &TestServer) -> Self {
+    async fn start(api: &TestServer) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let (at, to) = (dir.path().display(), test_server.address);
+        let (at, to) = (dir.path().display(), api.address);
         let free =
             TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port");
         let conf = format!(
@@ -87,40 +87,32 @@ impl Reader {
     }
 }
 
-async fn scale(test_server: &TestServer, replicas: u32) -> RequestId {
+async fn scale(api: &TestServer, replicas: u32) -> RequestId {
     let ((org, app, env), request) = (place(), ScaleRequest { process: name("web"), replicas });
-    let id = test_server.id();
-    test_server.owner().write(routes::SCALE, &[&org, &app, &env], id, &request).await.expect("scaled");
+    let id = api.id();
+    api.owner().write(routes::SCALE, &[&org, &app, &env], id, &request).await.expect("scaled");
     id
 }
 
-async fn set(test_server: &TestServer, value: &str) {
+async fn set(api: &TestServer, value: &str) {
     let (org, shop): (_, NamespacePath) = (name("main"), "shop".parse().expect("a path"));
     let request = serde_json::json!({ "edits": [{ "key": "a", "put": { "set": { "value": value } } }] });
     let request: WriteRequest = serde_json::from_value(request).expect("a write");
-    test_server
-        .owner()
-        .write(routes::VALUES_WRITE, &[&org, &shop], test_server.id(), &request)
-        .await
-        .expect("written");
+    api.owner().write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &request).await.expect("written");
 }
 
 #[tokio::test]
 async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let (instance, org) = (test_server.place(ONE).await, name("main"));
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let (instance, org) = (api.place(ONE).await, name("main"));
     let made: NamespaceRequest = serde_json::from_value(serde_json::json!({ "path": "shop" })).expect("one");
-    test_server
-        .owner()
-        .write(routes::NAMESPACE_CREATE, &[&org], test_server.id(), &made)
-        .await
-        .expect("made");
-    let (proxy, visitor) = (Proxy::start(&test_server).await, Visitor::new(&test_server, OWNER).await);
+    api.owner().write(routes::NAMESPACE_CREATE, &[&org], api.id(), &made).await.expect("made");
+    let (proxy, visitor) = (Proxy::start(&api).await, Visitor::new(&api, OWNER).await);
     let (bearer, cookie) = (|secret: &str| format!("Bearer {secret}"), ("cookie", visitor.cookie.as_str()));
     let (owner, node, foreign) = (bearer(OWNER), bearer(NODE_ONE), bearer(FOREIGN));
     let (owner, node) = (("authorization", owner.as_str()), ("authorization", node.as_str()));
-    let head = test_server.core.head().event;
+    let head = api.core.head().event;
     let mut events = Reader::open(&proxy, "events", &format!("/v1/events?after={head}"), owner).await;
     let mut audit = Reader::open(&proxy, "audit", "/v1/audit", owner).await;
     let mut page =
@@ -129,20 +121,20 @@ async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
     let mut plans = Reader::open(&proxy, "plans", "/v1/node/edge-stream?generation=0", node).await;
     plans.reads("event: plan").await;
     for nth in 3..6 {
-        let next = test_server.core.head().event.next();
-        let request = scale(&test_server, nth).await.to_string();
+        let next = api.core.head().event.next();
+        let request = scale(&api, nth).await.to_string();
         events.reads(&request).await;
         audit.reads(&request).await;
         page.reads(&format!("data: {next}\n")).await;
-        set(&test_server, &format!("value-{nth}")).await;
+        set(&api, &format!("value-{nth}")).await;
         watch.reads(&format!("value-{nth}")).await;
     }
 
-    let mut messages = attend(&test_server).await;
+    let mut messages = attend(&api).await;
     let path = format!("/v1/orgs/main/instances/{instance}/logs?follow=true");
     let quiet = futures_util::stream::iter([Bytes::from("said\n")]).chain(futures_util::stream::pending());
     let answering = async {
-        let (wish, agent) = (ask(&mut messages).await, test_server.node(NODE_ONE));
+        let (wish, agent) = (ask(&mut messages).await, api.node(NODE_ONE));
         tokio::spawn(async move { agent.answer_logs(wish.ask, quiet).await });
     };
     let (mut log, ()) = tokio::join!(Reader::open(&proxy, "a log", &path, owner), answering);
@@ -152,7 +144,7 @@ async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
     let mut other = Reader::open(&proxy, "another org", "/v1/events", ("authorization", &foreign)).await;
     let busy = async {
         for nth in 0.. {
-            scale(&test_server, 10 + nth % 2).await;
+            scale(&api, 10 + nth % 2).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };

@@ -8,70 +8,70 @@ use holdfast_types::{
     plan::{Change, Transition},
 };
 
-async fn report(test_server: &TestServer, node: NodeId, instance: InstanceId, sequence: u64, change: Change) {
+async fn report(api: &TestServer, node: NodeId, instance: InstanceId, sequence: u64, change: Change) {
     let transition = Transition { instance, sequence, at: Timestamp::from_ms(1), change };
     let command = Command::Instance(InstanceCommand::Report { node, transitions: vec![transition] });
-    test_server.core.submit(command, Actor::Node(node), None).await;
+    api.core.submit(command, Actor::Node(node), None).await;
 }
 
 #[tokio::test]
 async fn read_after_write_is_consistent_and_reports_event_id() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let (org, app, env) = place();
     for round in 1..20_u64 {
-        let receipt = test_server.apply(&format!("registry.test/shop:{round}")).await;
-        let reader = test_server.owner().at_least(receipt.event);
+        let receipt = api.apply(&format!("registry.test/shop:{round}")).await;
+        let reader = api.owner().at_least(receipt.event);
         let status = reader.read(routes::ENV, &[&org, &app, &env]).await.expect("a status");
         assert!(status.event >= receipt.event);
         assert_eq!(status.release.expect("a release").number, round);
-        let views = test_server.owner().rows(routes::VIEWS, &[]).await.expect("views");
+        let views = api.owner().rows(routes::VIEWS, &[]).await.expect("views");
         assert!(views.iter().all(|view| view.checkpoint >= receipt.event), "{views:?}");
     }
 }
 
 #[tokio::test]
 async fn read_at_unwritten_event_fails_with_event_ahead() {
-    let test_server = TestServer::start().await;
-    let nowhere = test_server.owner().at_least(EventId::new(1_000_000));
+    let api = TestServer::start().await;
+    let nowhere = api.owner().at_least(EventId::new(1_000_000));
     let error = nowhere.rows(routes::APPS, &[&name("main")]).await.expect_err("not there");
     assert_eq!(error.code(), Some(Code::EventAhead));
 }
 
 #[tokio::test]
 async fn status_counts_desired_placed_and_ready() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
     let (org, app, env) = place();
     let at: PathParams<'_> = &[&org, &app, &env];
-    let status = test_server.owner().read(routes::ENV, at).await.expect("a status");
+    let status = api.owner().read(routes::ENV, at).await.expect("a status");
     assert!(!status.converged && !status.why.is_empty());
-    let instance = test_server.place(ONE).await;
-    report(&test_server, ONE, instance, 1, Change::Booting).await;
-    report(&test_server, ONE, instance, 2, Change::Ready).await;
-    let failing = test_server.place(TWO).await;
+    let instance = api.place(ONE).await;
+    report(&api, ONE, instance, 1, Change::Booting).await;
+    report(&api, ONE, instance, 2, Change::Ready).await;
+    let failing = api.place(TWO).await;
     let reason = holdfast_types::plan::Reason::ImageNotFound;
-    report(&test_server, TWO, failing, 1, Change::Failed { reason, detail: "no such image".into() }).await;
-    let status = test_server.owner().read(routes::ENV, at).await.expect("a status");
+    report(&api, TWO, failing, 1, Change::Failed { reason, detail: "no such image".into() }).await;
+    let status = api.owner().read(routes::ENV, at).await.expect("a status");
     let web = &status.processes[0];
     assert_eq!((web.desired, web.placed, web.ready, web.current, web.failing), (2, 2, 1, 1, 1), "{web:?}");
     assert_eq!(status.routes[0].backends.len(), 1);
-    let rows = test_server.owner().rows(routes::INSTANCES, at).await.expect("instances");
+    let rows = api.owner().rows(routes::INSTANCES, at).await.expect("instances");
     let failed = rows.iter().find(|row| row.id == failing).expect("listed");
     assert_eq!((failed.state.as_str(), failed.reason, failed.node.as_str()), ("failed", Some(reason), "two"));
-    let explained = test_server.owner().read(routes::EXPLAIN, at).await.expect("an explanation");
+    let explained = api.owner().read(routes::EXPLAIN, at).await.expect("an explanation");
     assert!(!explained.lines.is_empty() && explained.summary.contains("not as declared"), "{explained:?}");
-    let routes = test_server.owner().rows(routes::ROUTES, &[&org]).await.expect("routes");
+    let routes = api.owner().rows(routes::ROUTES, &[&org]).await.expect("routes");
     assert_eq!(routes[0].backends[0].instance, instance);
 }
 
 #[tokio::test]
 async fn deploy_list_includes_outcomes() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let (org, app, env) = place();
     for image in ["registry.test/shop:1", "registry.test/shop:2", "registry.test/shop:3"] {
-        test_server.apply(image).await;
+        api.apply(image).await;
     }
-    let deploys = test_server.owner().rows(routes::DEPLOYS, &[&org, &app, &env]).await.expect("deploys");
+    let deploys = api.owner().rows(routes::DEPLOYS, &[&org, &app, &env]).await.expect("deploys");
     let shown: Vec<_> =
         deploys.iter().map(|deploy| (deploy.release, deploy.state, deploy.ended.is_some())).collect();
     let expected =
@@ -79,25 +79,21 @@ async fn deploy_list_includes_outcomes() {
     assert_eq!(shown, expected);
     let oldest = &deploys[2];
     assert!(oldest.reason.as_ref().expect("a reason").contains("took its place"), "{oldest:?}");
-    let one = test_server
-        .owner()
-        .read(routes::DEPLOY_ONE, &[&org, &app, &env, &oldest.id])
-        .await
-        .expect("the same");
+    let one = api.owner().read(routes::DEPLOY_ONE, &[&org, &app, &env, &oldest.id]).await.expect("the same");
     assert_eq!(one, *oldest);
 }
 
 #[tokio::test]
 async fn lists_are_paginated() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     for image in 1..=7 {
-        test_server.apply(&format!("registry.test/shop:{image}")).await;
+        api.apply(&format!("registry.test/shop:{image}")).await;
     }
     let mut numbers = Vec::new();
     let mut cursor = String::new();
     loop {
         let path = format!("/v1/orgs/main/apps/shop/envs/prod/releases?limit=3{cursor}");
-        let answer = test_server.bare("GET", &path).bearer_auth(VIEWER).send().await.expect("an answer");
+        let answer = api.bare("GET", &path).bearer_auth(VIEWER).send().await.expect("an answer");
         let page: holdfast_api::Page<holdfast_api::ReleaseRow> = answer.json().await.expect("a page");
         assert!(page.rows.len() <= 3);
         numbers.extend(page.rows.iter().map(|row| row.number));
@@ -107,13 +103,9 @@ async fn lists_are_paginated() {
         }
     }
     assert_eq!(numbers, [7, 6, 5, 4, 3, 2, 1]);
+    assert_eq!(api.owner().rows(routes::APPS, &[&name("main")]).await.expect("apps")[0].envs, [name("prod")]);
     assert_eq!(
-        test_server.owner().rows(routes::APPS, &[&name("main")]).await.expect("apps")[0].envs,
-        [name("prod")]
-    );
-    assert_eq!(
-        test_server.owner().rows(routes::ENVS, &[&name("main"), &name("shop")]).await.expect("envs")[0]
-            .release,
+        api.owner().rows(routes::ENVS, &[&name("main"), &name("shop")]).await.expect("envs")[0].release,
         Some(7)
     );
 }

@@ -7,14 +7,14 @@ use holdfast_types::DurationMs;
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// A token of this role, made by another.
-async fn made(test_server: &TestServer, by: &str, role: TokenRole) -> Result<Receipt, ClientError> {
+async fn made(api: &TestServer, by: &str, role: TokenRole) -> Result<Receipt, ClientError> {
     let expires_in = DurationMs::from_secs(3600);
     let request = TokenRequest { name: name(role.as_str()), role, org: None, expires_in, scopes: None };
-    test_server.client(by).write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await
+    api.client(by).write(routes::TOKEN_CREATE, &[], api.id(), &request).await
 }
 
-async fn secret(test_server: &TestServer, role: TokenRole) -> String {
-    made(test_server, OWNER, role).await.expect("an owner may").result.secret.expect("a secret")
+async fn secret(api: &TestServer, role: TokenRole) -> String {
+    made(api, OWNER, role).await.expect("an owner may").result.secret.expect("a secret")
 }
 
 /// Method and path of each route that the page says this column may use.
@@ -41,14 +41,14 @@ async fn docs_list_permissions_per_role() {
 
 #[tokio::test]
 async fn role_access_matches_documented_permissions() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
     let open = of_column("all");
     let mut secrets = Vec::new();
     for role in TokenRole::ALL {
-        secrets.push((role, secret(&test_server, role).await));
+        secrets.push((role, secret(&api, role).await));
     }
-    let head = test_server.core.head().event;
+    let head = api.core.head().event;
     for (role, secret) in &secrets {
         let may = of_column(role.as_str());
         for (method, path, url) in everything("main") {
@@ -56,13 +56,13 @@ async fn role_access_matches_documented_permissions() {
             if open.contains(&key) || may.contains(&key) {
                 continue;
             }
-            let request = test_server.bare(&method, &url).bearer_auth(secret);
+            let request = api.bare(&method, &url).bearer_auth(secret);
             let (status, problem) =
-                problem(request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())).await;
+                problem(request.header(routes::IDEMPOTENCY_KEY, api.id().to_string())).await;
             assert_eq!((status, problem.code), (403, Code::Forbidden), "{role} {method} {path}");
         }
     }
-    assert_eq!(test_server.core.head().event, head, "nothing came of what was refused");
+    assert_eq!(api.core.head().event, head, "nothing came of what was refused");
     for (role, secret) in &secrets {
         let may = of_column(role.as_str());
         for (method, path, url) in everything("main") {
@@ -73,7 +73,7 @@ async fn role_access_matches_documented_permissions() {
                 continue;
             }
             // Without a body and a request id nothing comes of a write; that it got in is what counts.
-            let answer = test_server.bare(&method, &url).bearer_auth(secret).send().await.expect("an answer");
+            let answer = api.bare(&method, &url).bearer_auth(secret).send().await.expect("an answer");
             assert!(![401, 403].contains(&answer.status().as_u16()), "{role} {method} {path}");
         }
     }
@@ -81,33 +81,28 @@ async fn role_access_matches_documented_permissions() {
 
 #[tokio::test]
 async fn cannot_grant_or_revoke_beyond_own_permissions() {
-    let test_server = TestServer::start().await;
-    let admin = secret(&test_server, TokenRole::Admin).await;
+    let api = TestServer::start().await;
+    let admin = secret(&api, TokenRole::Admin).await;
     for role in TokenRole::ALL {
-        let given = made(&test_server, &admin, role).await;
+        let given = made(&api, &admin, role).await;
         assert_eq!(given.is_ok(), role != TokenRole::Owner, "{role}");
     }
-    let tokens = test_server.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
+    let tokens = api.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
     let of = |role: TokenRole| tokens.iter().find(|row| row.role == role && !row.revoked).expect("one").id;
-    let client = test_server.client(&admin);
-    let refused = client
-        .order(routes::TOKEN_REVOKE, &[&of(TokenRole::Owner)], test_server.id())
-        .await
-        .expect_err("an owner's");
+    let client = api.client(&admin);
+    let refused =
+        client.order(routes::TOKEN_REVOKE, &[&of(TokenRole::Owner)], api.id()).await.expect_err("an owner's");
     assert_eq!(refused.code(), Some(Code::Forbidden));
-    client
-        .order(routes::TOKEN_REVOKE, &[&of(TokenRole::Auditor)], test_server.id())
-        .await
-        .expect("an auditor's");
+    client.order(routes::TOKEN_REVOKE, &[&of(TokenRole::Auditor)], api.id()).await.expect("an auditor's");
 }
 
 #[tokio::test]
 async fn developer_deploys_and_auditor_reads_audit_log() {
-    let test_server = TestServer::start().await;
-    let developer = test_server.client(&secret(&test_server, TokenRole::Developer).await);
-    let auditor = test_server.client(&secret(&test_server, TokenRole::Auditor).await);
+    let api = TestServer::start().await;
+    let developer = api.client(&secret(&api, TokenRole::Developer).await);
+    let auditor = api.client(&secret(&api, TokenRole::Auditor).await);
     let request = shop("registry.test/shop:1");
-    developer.write(routes::APPLY, &[&name("main")], test_server.id(), &request).await.expect("applied");
+    developer.write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect("applied");
     let kinds =
         |page: holdfast_api::EventPage| page.events.into_iter().map(|row| row.kind).collect::<BTreeSet<_>>();
     let seen = kinds(
@@ -122,10 +117,8 @@ async fn developer_deploys_and_auditor_reads_audit_log() {
     );
     assert!(theirs.contains("deploy.started"));
     assert!(!theirs.contains("token.created") && !theirs.contains("node.enrolled"), "{theirs:?}");
-    let refused = auditor
-        .write(routes::APPLY, &[&name("main")], test_server.id(), &request)
-        .await
-        .expect_err("reads only");
+    let refused =
+        auditor.write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect_err("reads only");
     assert_eq!(refused.code(), Some(Code::Forbidden));
     let who = auditor.read(routes::WHOAMI, &[]).await.expect("an answer");
     assert_eq!(who.role, TokenRole::Auditor);

@@ -42,16 +42,12 @@ pub(crate) fn key_file(dir: &Path, lines: &[&str]) -> PathBuf {
 
 /// A server with a master key, and `shop` declared, which requires a secret.
 pub(crate) async fn sealing_world(dir: &Path) -> TestServer {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    test_server.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    api.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
     let mut request = shop("registry.test/shop:1");
     request.manifest.secrets.required = [key("DATABASE_URL")].into();
-    test_server
-        .owner()
-        .write(routes::APPLY, &[&name("main")], test_server.id(), &request)
-        .await
-        .expect("it waits");
-    test_server
+    api.owner().write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect("it waits");
+    api
 }
 
 fn setting(secrets: &[(&str, &str)]) -> SecretsRequest {
@@ -60,12 +56,12 @@ fn setting(secrets: &[(&str, &str)]) -> SecretsRequest {
 }
 
 async fn set(
-    test_server: &TestServer,
+    api: &TestServer,
     client: &Client,
     secrets: &[(&str, &str)],
 ) -> Result<holdfast_api::Receipt, ClientError> {
     let (org, app, env) = place();
-    client.write(routes::SECRETS_SET, &[&org, &app, &env], test_server.id(), &setting(secrets)).await
+    client.write(routes::SECRETS_SET, &[&org, &app, &env], api.id(), &setting(secrets)).await
 }
 
 fn code(result: Result<impl std::fmt::Debug, ClientError>) -> Option<Code> {
@@ -73,7 +69,7 @@ fn code(result: Result<impl std::fmt::Debug, ClientError>) -> Option<Code> {
 }
 
 /// A service principal with these scopes.
-async fn service(test_server: &TestServer, scopes: &[&str]) -> Client {
+async fn service(api: &TestServer, scopes: &[&str]) -> Client {
     let request = TokenRequest {
         name: name("reader"),
         role: TokenRole::Developer,
@@ -81,67 +77,61 @@ async fn service(test_server: &TestServer, scopes: &[&str]) -> Client {
         expires_in: DurationMs::from_secs(600),
         scopes: Some(scopes.iter().map(|scope| (*scope).to_owned()).collect()),
     };
-    let receipt =
-        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
-    test_server.client(&receipt.result.secret.expect("shown once"))
+    let receipt = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
+    api.client(&receipt.result.secret.expect("shown once"))
 }
 
 #[tokio::test]
 async fn set_secret_is_listed_without_value_and_unblocks_deploy() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
+    let api = sealing_world(dir.path()).await;
     let (org, app, env) = place();
     let of: PathParams<'_> = &[&org, &app, &env];
-    let before = test_server.owner().read(routes::SECRETS, of).await.expect("none yet");
+    let before = api.owner().read(routes::SECRETS, of).await.expect("none yet");
     assert_eq!((before.version, before.missing), (0, vec![key("DATABASE_URL")]));
-    let status = test_server.owner().read(routes::ENV, of).await.expect("a status");
+    let status = api.owner().read(routes::ENV, of).await.expect("a status");
     assert!(status.why.iter().any(|why| why.contains("holdfast secrets set DATABASE_URL")), "{status:?}");
 
-    let receipt = set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")])
-        .await
-        .expect("set");
+    let receipt = set(&api, &api.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
     let kinds: Vec<&str> = receipt.events.iter().map(|event| event.kind.as_str()).collect();
     let wanted = ["secrets.key_made", "secrets.version_made", "secrets.rollout_scheduled", "request.decided"];
     assert_eq!(kinds, wanted);
     assert!(receipt.result.deploy.is_some(), "the deploy that waited can be followed");
-    let after =
-        test_server.client(VIEWER).at_least(receipt.event).read(routes::SECRETS, of).await.expect("listed");
+    let after = api.client(VIEWER).at_least(receipt.event).read(routes::SECRETS, of).await.expect("listed");
     assert_eq!((after.version, after.missing.len(), after.secrets.len()), (1, 0, 2));
     assert!(after.secrets[0].required && !after.secrets[1].required, "{after:?}");
     assert!(!after.secrets[0].by.starts_with("tok_"), "a name and no id: {after:?}");
-    let versions = test_server.owner().rows(routes::SECRETS_VERSIONS, of).await.expect("listed");
+    let versions = api.owner().rows(routes::SECRETS_VERSIONS, of).await.expect("listed");
     assert_eq!(versions[0].names, [key("DATABASE_URL"), key("OTHER")]);
 
     // Both at once: one is sealed after the other, and neither is refused.
-    let owner = test_server.owner();
-    let both =
-        tokio::join!(set(&test_server, &owner, &[("A", "1")]), set(&test_server, &owner, &[("B", "2")]));
+    let owner = api.owner();
+    let both = tokio::join!(set(&api, &owner, &[("A", "1")]), set(&api, &owner, &[("B", "2")]));
     assert!(both.0.is_ok() && both.1.is_ok(), "{both:?}");
-    let listed = test_server.owner().read(routes::SECRETS, of).await.expect("listed");
+    let listed = api.owner().read(routes::SECRETS, of).await.expect("listed");
     assert_eq!((listed.version, listed.secrets.len()), (3, 4));
     let back = SecretsRollbackRequest { version: Some(1) };
-    test_server.owner().write(routes::SECRETS_ROLLBACK, of, test_server.id(), &back).await.expect("back");
-    assert_eq!(test_server.owner().read(routes::SECRETS, of).await.expect("listed").secrets.len(), 2);
+    api.owner().write(routes::SECRETS_ROLLBACK, of, api.id(), &back).await.expect("back");
+    assert_eq!(api.owner().read(routes::SECRETS, of).await.expect("listed").secrets.len(), 2);
 }
 
 #[tokio::test]
 async fn setting_same_value_creates_no_version() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    let owner = test_server.owner();
-    set(&test_server, &owner, &[("DATABASE_URL", VALUE), ("OTHER", "1")]).await.expect("set");
-    let again =
-        set(&test_server, &owner, &[("OTHER", "1"), ("DATABASE_URL", VALUE)]).await.expect("as it is");
+    let api = sealing_world(dir.path()).await;
+    let owner = api.owner();
+    set(&api, &owner, &[("DATABASE_URL", VALUE), ("OTHER", "1")]).await.expect("set");
+    let again = set(&api, &owner, &[("OTHER", "1"), ("DATABASE_URL", VALUE)]).await.expect("as it is");
     assert!(again.result.unchanged.is_some() && again.result.deploy.is_none(), "{again:?}");
     let (org, app, env) = place();
     assert_eq!(owner.read(routes::SECRETS, &[&org, &app, &env]).await.expect("listed").version, 1);
-    set(&test_server, &owner, &[("OTHER", "2"), ("DATABASE_URL", VALUE)]).await.expect("set");
+    set(&api, &owner, &[("OTHER", "2"), ("DATABASE_URL", VALUE)]).await.expect("set");
     let versions = owner.rows(routes::SECRETS_VERSIONS, &[&org, &app, &env]).await.expect("listed");
     assert_eq!((versions[0].version, &versions[0].set), (2, &vec![key("OTHER")]));
-    assert_eq!(code(set(&test_server, &owner, &[]).await), Some(Code::InvalidRequest), "that names none");
+    assert_eq!(code(set(&api, &owner, &[]).await), Some(Code::InvalidRequest), "that names none");
     let anew = SecretsRequest { unset: [key("OTHER")].into(), ..setting(&[("OTHER", "2")]) };
     owner
-        .write(routes::SECRETS_SET, &[&org, &app, &env], test_server.id(), &anew)
+        .write(routes::SECRETS_SET, &[&org, &app, &env], api.id(), &anew)
         .await
         .expect("taken away and set at once");
     assert_eq!(owner.read(routes::SECRETS, &[&org, &app, &env]).await.expect("listed").secrets.len(), 2);
@@ -150,19 +140,19 @@ async fn setting_same_value_creates_no_version() {
 #[tokio::test]
 async fn revealing_secret_requires_scope_and_is_audited() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    let api = sealing_world(dir.path()).await;
+    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
     let (org, app, env) = place();
     let of: PathParams<'_> = &[&org, &app, &env];
     let request = RevealRequest { name: key("DATABASE_URL") };
-    for client in [test_server.owner(), service(&test_server, &["confirm:cluster.promote"]).await] {
+    for client in [api.owner(), service(&api, &["confirm:cluster.promote"]).await] {
         assert_eq!(
-            code(client.write(routes::SECRETS_REVEAL, of, test_server.id(), &request).await),
+            code(client.write(routes::SECRETS_REVEAL, of, api.id(), &request).await),
             Some(Code::Forbidden)
         );
     }
-    let reader = service(&test_server, &["secrets:reveal"]).await;
-    let id = test_server.id();
+    let reader = service(&api, &["secrets:reveal"]).await;
+    let id = api.id();
     let receipt = reader.write(routes::SECRETS_REVEAL, of, id, &request).await.expect("shown");
     assert_eq!(receipt.result.secret.as_deref(), Some(VALUE));
     assert_eq!(receipt.events[0].kind, "secrets.revealed");
@@ -170,7 +160,7 @@ async fn revealing_secret_requires_scope_and_is_audited() {
     assert_eq!(again.result.secret, None, "a copy of an answer is not another look");
     let unknown = RevealRequest { name: key("NOTHING") };
     assert_eq!(
-        code(reader.write(routes::SECRETS_REVEAL, of, test_server.id(), &unknown).await),
+        code(reader.write(routes::SECRETS_REVEAL, of, api.id(), &unknown).await),
         Some(Code::NotFound)
     );
 }
@@ -178,49 +168,35 @@ async fn revealing_secret_requires_scope_and_is_audited() {
 #[tokio::test]
 async fn node_gets_only_secrets_of_its_instances() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    let env = test_server.env();
-    assert_eq!(
-        code(test_server.node(NODE_ONE).secrets(env, 1).await),
-        Some(Code::NotFound),
-        "nothing runs there"
-    );
-    test_server.place(ONE).await;
-    let given = test_server.node(NODE_ONE).secrets(env, 1).await.expect("given");
+    let api = sealing_world(dir.path()).await;
+    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    let env = api.env();
+    assert_eq!(code(api.node(NODE_ONE).secrets(env, 1).await), Some(Code::NotFound), "nothing runs there");
+    api.place(ONE).await;
+    let given = api.node(NODE_ONE).secrets(env, 1).await.expect("given");
     assert_eq!(given.secrets[&key("DATABASE_URL")].reveal(), VALUE);
-    assert_eq!(
-        code(test_server.node(NODE_TWO).secrets(env, 1).await),
-        Some(Code::NotFound),
-        "not on that node"
-    );
-    set(&test_server, &test_server.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
-    assert_eq!(
-        code(test_server.node(NODE_ONE).secrets(env, 2).await),
-        Some(Code::NotFound),
-        "not that version"
-    );
-    assert!(test_server.node(NODE_ONE).secrets(env, 1).await.is_ok(), "what it has it can fetch again");
+    assert_eq!(code(api.node(NODE_TWO).secrets(env, 1).await), Some(Code::NotFound), "not on that node");
+    set(&api, &api.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
+    assert_eq!(code(api.node(NODE_ONE).secrets(env, 2).await), Some(Code::NotFound), "not that version");
+    assert!(api.node(NODE_ONE).secrets(env, 1).await.is_ok(), "what it has it can fetch again");
     let path = format!("{}?env={env}&version=1", routes::NODE_SECRETS.path());
-    let (status, _) = problem(test_server.bare("GET", &path).bearer_auth(OWNER)).await;
+    let (status, _) = problem(api.bare("GET", &path).bearer_auth(OWNER)).await;
     assert_eq!(status, 403, "not even an owner");
 }
 
 #[tokio::test]
 async fn secret_rollout_does_not_count_old_instances_as_new() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    test_server.place(ONE).await;
-    set(&test_server, &test_server.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
-    let deploy = test_server.core.state().envs[&test_server.env()].target().expect("one that carries them");
-    let rolling = test_server
-        .core
-        .submit(Command::Deploy(DeployCommand::StartRolling { deploy }), Actor::System, None)
-        .await;
+    let api = sealing_world(dir.path()).await;
+    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    api.place(ONE).await;
+    set(&api, &api.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
+    let deploy = api.core.state().envs[&api.env()].target().expect("one that carries them");
+    let rolling =
+        api.core.submit(Command::Deploy(DeployCommand::StartRolling { deploy }), Actor::System, None).await;
     assert!(matches!(rolling, Answer::Executed { .. }), "{rolling:?}");
     let (org, app, env) = place();
-    let status = test_server.owner().read(routes::ENV, &[&org, &app, &env]).await.expect("a status");
+    let status = api.owner().read(routes::ENV, &[&org, &app, &env]).await.expect("a status");
     let steps = status.deploy.expect("it is under way").steps;
     assert!(steps.iter().any(|step| step == "0 of 2 instances are ready, 0 placed"), "{steps:?}");
 }
@@ -228,33 +204,30 @@ async fn secret_rollout_does_not_count_old_instances_as_new() {
 #[tokio::test]
 async fn deleting_environment_warns_of_secret_loss() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
+    let api = sealing_world(dir.path()).await;
+    set(&api, &api.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
     let path = "/v1/orgs/main/apps/shop/envs/prod/delete";
-    let explained = test_server.owner().explain_act(path, test_server.id(), &ActRequest::default()).await;
+    let explained = api.owner().explain_act(path, api.id(), &ActRequest::default()).await;
     let lost = explained.expect("explained").irreversible;
     assert!(lost.iter().any(|what| what.contains("its 2 secrets")), "{lost:?}");
 }
 
 /// Everything that the log, the audit and the events hold, as text.
-async fn everything(test_server: &TestServer) -> String {
+async fn everything(api: &TestServer) -> String {
     let mut all = String::new();
     let mut after = EventId::ZERO;
     loop {
-        let records = test_server.log.read(after, 100).expect("read");
+        let records = api.log.read(after, 100).expect("read");
         let Some(last) = records.last() else { break };
         after = last.id;
         records.iter().for_each(|record| all.push_str(&String::from_utf8_lossy(&record.bytes)));
     }
     let events = holdfast_api::EventsQuery::default();
     all.push_str(
-        &serde_json::to_string(
-            &test_server.owner().read_with(routes::EVENTS, &[], &events).await.expect("events"),
-        )
-        .expect("JSON"),
+        &serde_json::to_string(&api.owner().read_with(routes::EVENTS, &[], &events).await.expect("events"))
+            .expect("JSON"),
     );
-    let audit =
-        test_server.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
+    let audit = api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
     all.push_str(&serde_json::to_string(&audit).expect("JSON"));
     all
 }
@@ -262,22 +235,13 @@ async fn everything(test_server: &TestServer) -> String {
 #[tokio::test]
 async fn log_and_audit_never_contain_secret_values() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    assert_eq!(
-        code(set(&test_server, &test_server.client(VIEWER), &[("A", VALUE)]).await),
-        Some(Code::Forbidden)
-    );
+    let api = sealing_world(dir.path()).await;
+    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    assert_eq!(code(set(&api, &api.client(VIEWER), &[("A", VALUE)]).await), Some(Code::Forbidden));
     let zero = format!("{VALUE}\0");
-    assert_eq!(
-        code(set(&test_server, &test_server.owner(), &[("A", &zero)]).await),
-        Some(Code::InvalidValue)
-    );
+    assert_eq!(code(set(&api, &api.owner(), &[("A", &zero)]).await), Some(Code::InvalidValue));
     let long = VALUE.repeat(limits::SECRET_VALUE / VALUE.len() + 1);
-    assert_eq!(
-        code(set(&test_server, &test_server.owner(), &[("A", &long)]).await),
-        Some(Code::InvalidValue)
-    );
+    assert_eq!(code(set(&api, &api.owner(), &[("A", &long)]).await), Some(Code::InvalidValue));
     // Written by hand, and wrong in every way: a value as a number, a name that is none, no JSON at all.
     let path = "/v1/orgs/main/apps/shop/envs/prod/secrets";
     let bodies = [
@@ -287,26 +251,20 @@ async fn log_and_audit_never_contain_secret_values() {
         format!(r#"{{"secrets":{{"A":"{VALUE}"#),
     ];
     for body in bodies {
-        let request = test_server.bare("POST", path).bearer_auth(OWNER).body(body);
-        let (status, _) =
-            problem(request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())).await;
+        let request = api.bare("POST", path).bearer_auth(OWNER).body(body);
+        let (status, _) = problem(request.header(routes::IDEMPOTENCY_KEY, api.id().to_string())).await;
         assert!(status < 500, "{status}");
     }
     let mut rows: Vec<AuditRow> = Vec::new();
     for _ in 0..1000 {
-        rows = test_server
-            .owner()
-            .read_with(routes::AUDIT, &[], &AuditQuery::default())
-            .await
-            .expect("a page")
-            .rows;
+        rows = api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
         if rows.iter().filter(|row| row.request.path == path).count() >= 7 {
             break;
         }
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     assert!(rows.iter().filter(|row| row.request.path == path).count() >= 7, "{rows:#?}");
-    let all = everything(&test_server).await;
+    let all = everything(&api).await;
     assert!(all.contains("DATABASE_URL"), "names are no secret");
     for hidden in ["sw0rdf1sh", "31415926535"] {
         assert!(!all.contains(hidden), "{hidden} is there");
@@ -316,21 +274,18 @@ async fn log_and_audit_never_contain_secret_values() {
 #[tokio::test]
 async fn secret_request_is_idempotent_and_leaks_no_values() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
+    let api = sealing_world(dir.path()).await;
     let (org, app, env) = place();
     let of: PathParams<'_> = &[&org, &app, &env];
-    let (id, owner) = (test_server.id(), test_server.owner());
+    let (id, owner) = (api.id(), api.owner());
     let first = owner.write(routes::SECRETS_SET, of, id, &setting(&[("A", "1")])).await.expect("set");
     let again = owner.write(routes::SECRETS_SET, of, id, &setting(&[("A", "1")])).await.expect("the same");
-    assert_eq!(
-        (first.event, test_server.core.state().secrets.bundles[&test_server.env()].newest()),
-        (again.event, 1)
-    );
+    assert_eq!((first.event, api.core.state().secrets.bundles[&api.env()].newest()), (again.event, 1));
     let other = owner.write(routes::SECRETS_SET, of, id, &setting(&[("B", "1")])).await;
     assert_eq!(code(other), Some(Code::RequestIdReused), "other names are another request");
     // The fingerprint that stands in the log is the same for every value: no guess can be held against it.
     let body = |value: &str| {
-        let (id, owner) = (test_server.id(), test_server.owner());
+        let (id, owner) = (api.id(), api.owner());
         let request = setting(&[("A", value)]);
         async move {
             let (org, app, env) = place();
@@ -339,7 +294,7 @@ async fn secret_request_is_idempotent_and_leaks_no_values() {
         }
     };
     let (one, two) = (body("guess").await, body("another").await);
-    let state = test_server.core.state();
+    let state = api.core.state();
     let hash = |id| state.requests.get(id).expect("decided").body;
     assert_eq!(hash(one), hash(two));
 }
@@ -347,17 +302,17 @@ async fn secret_request_is_idempotent_and_leaks_no_values() {
 #[tokio::test]
 async fn wrong_master_key_fails_and_error_names_both_keys() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    set(&test_server, &test_server.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    test_server.place(ONE).await;
-    let was = test_server.core.rewrap_keys().await.expect("one key wraps all").by;
-    let webhook = test_server.core.derive_key("webhook", "one").await.expect("derived");
+    let api = sealing_world(dir.path()).await;
+    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    api.place(ONE).await;
+    let was = api.core.rewrap_keys().await.expect("one key wraps all").by;
+    let webhook = api.core.derive_key("webhook", "one").await.expect("derived");
 
     // Another server of the same log, with another key.
     let others = tempfile::tempdir().expect("a directory");
     let path = key_file(others.path(), &KEYS[1..]);
     let other = Keyring::new(Source::File(path.clone())).await;
-    let (env, state) = (test_server.env(), test_server.core.state());
+    let (env, state) = (api.env(), api.core.state());
     let wrapped = &state.secrets.bundles[&env].key;
     let closed = other.open(Some(env), wrapped).await.expect_err("it is another key");
     assert!(closed.to_string().contains(&format!("master key {was}")), "{closed}");
@@ -371,65 +326,63 @@ async fn wrong_master_key_fails_and_error_names_both_keys() {
 
     // Rotation: the new key in front, everything wrapped anew, the old one away.
     key_file(dir.path(), &[KEYS[1], KEYS[0]]);
-    let done = test_server.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
+    let done = api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
     assert_eq!((done.keys, done.anew), (2, 2), "that of the environment and that of the cluster");
     assert_ne!(done.master_key, was.to_string());
-    let again =
-        test_server.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("nothing is left to do");
+    let again = api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("nothing is left to do");
     assert_eq!((again.keys, again.anew), (2, 0));
     let fresh = Keyring::new(Source::File(key_file(dir.path(), &KEYS[1..]))).await;
-    for (env, key) in test_server.core.state().secrets.keys() {
+    for (env, key) in api.core.state().secrets.keys() {
         fresh.open(env, key).await.expect("the old key is not needed, also after a restart");
     }
     // The key is replaced instead of prepended: the server still knows the previous one.
     key_file(dir.path(), &KEYS[..1]);
-    assert_eq!(test_server.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated").anew, 2);
-    let given = test_server.node(NODE_ONE).secrets(env, 1).await.expect("opens");
+    assert_eq!(api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated").anew, 2);
+    let given = api.node(NODE_ONE).secrets(env, 1).await.expect("opens");
     assert_eq!(given.secrets[&key("DATABASE_URL")].reveal(), VALUE);
-    assert_eq!(test_server.core.derive_key("webhook", "one").await, Ok(webhook), "derived keys stay");
+    assert_eq!(api.core.derive_key("webhook", "one").await, Ok(webhook), "derived keys stay");
 }
 
 #[tokio::test]
 async fn missing_master_key_is_reported_and_rest_is_served() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let refused = set(&test_server, &test_server.owner(), &[("A", "1")]).await.expect_err("it has no key");
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let refused = set(&api, &api.owner(), &[("A", "1")]).await.expect_err("it has no key");
     assert_eq!(refused.code(), Some(Code::SecretsSealed));
     let empty = Keyring::new(Source::File("/no/such/file".into())).await;
-    test_server.core.set_keyring(empty);
-    let refused =
-        set(&test_server, &test_server.owner(), &[("A", "1")]).await.expect_err("it has none still");
+    api.core.set_keyring(empty);
+    let refused = set(&api, &api.owner(), &[("A", "1")]).await.expect_err("it has none still");
     assert!(refused.to_string().contains("/no/such/file"), "{refused}");
-    assert!(test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").ready);
+    assert!(api.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").ready);
 }
 
 #[tokio::test]
 async fn adding_master_key_at_runtime_clears_warning() {
     let [own, others] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    test_server.core.set_keyring(Keyring::new(Source::File(own.path().join("master.key"))).await);
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    api.core.set_keyring(Keyring::new(Source::File(own.path().join("master.key"))).await);
     // The cluster's own key was made by another member.
     let other = Keyring::new(Source::File(key_file(others.path(), &KEYS[..1]))).await;
     let (_, key) = other.new_data_key(&holdfast_rt::OsRandom, None).await.expect("made");
     let made = Command::Secrets(SecretsCommand::MakeKey { key });
-    let answer = test_server.core.submit(made, Actor::System, None).await;
+    let answer = api.core.submit(made, Actor::System, None).await;
     assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
     let complains = async || {
-        let reason = test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").reason;
+        let reason = api.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").reason;
         reason.is_some_and(|why| why.contains("no secret opens here"))
     };
     assert!(complains().await);
     // Other problems do not hide it either: operators rely on it to remove the old key.
-    test_server.log.hold();
+    api.log.hold();
     let ann = Command::User(UserCommand::Add {
         org: ORG,
         name: name("ann"),
         role: holdfast_domain::Role::Owner,
         hash: "h".to_owned(),
     });
-    let (full, ()) = tokio::join!(test_server.core.submit(ann, Actor::System, None), async {
-        test_server.until_held().await;
-        test_server.log.fail_held(holdfast_log::AppendError::NoSpace);
+    let (full, ()) = tokio::join!(api.core.submit(ann, Actor::System, None), async {
+        api.until_held().await;
+        api.log.fail_held(holdfast_log::AppendError::NoSpace);
     });
     assert!(matches!(full, Answer::Unavailable { storage_full: true, .. }), "{full:?}");
     assert!(complains().await);
@@ -449,11 +402,11 @@ fn secret(at: &str, value: Json) -> EditBody {
 }
 
 /// Reveals a secret with a token that has the scope.
-async fn shown(test_server: &TestServer, at: &str, named: &str) -> Option<String> {
-    let reader = service(test_server, &["secrets:reveal"]).await;
+async fn shown(api: &TestServer, at: &str, named: &str) -> Option<String> {
+    let reader = service(api, &["secrets:reveal"]).await;
     let (org, namespace) = (main_org(), path(at));
     let receipt =
-        reader.order(routes::VALUE_REVEAL, &[&org, &namespace, &config::key(named)], test_server.id()).await;
+        reader.order(routes::VALUE_REVEAL, &[&org, &namespace, &config::key(named)], api.id()).await;
     let receipt = receipt.expect("shown");
     assert_eq!(receipt.events[0].kind, "config.revealed");
     receipt.result.secret
@@ -462,14 +415,14 @@ async fn shown(test_server: &TestServer, at: &str, named: &str) -> Option<String
 #[tokio::test]
 async fn config_secret_is_encrypted_and_needs_scope_to_read() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    config::make(&test_server, "shop", NamespaceSettings::default()).await;
-    config::make(&test_server, "shop/eu", NamespaceSettings::default()).await;
+    let api = sealing_world(dir.path()).await;
+    config::make(&api, "shop", NamespaceSettings::default()).await;
+    config::make(&api, "shop/eu", NamespaceSettings::default()).await;
     let (org, shop, eu) = (main_org(), path("shop"), path("shop/eu"));
     let edits = vec![secret("db/dsn", json!(VALUE)), config::set("db/pool", json!(8))];
-    config::write(&test_server, "shop", edits).await.expect("written");
+    config::write(&api, "shop", edits).await.expect("written");
 
-    let owner = test_server.owner();
+    let owner = api.owner();
     let row =
         owner.read_with(routes::VALUE, &[&org, &shop, &config::key("db/dsn")], &ValueQuery::default()).await;
     let row = row.expect("a row");
@@ -481,42 +434,39 @@ async fn config_secret_is_encrypted_and_needs_scope_to_read() {
     let named = owner.rows_with(routes::ALL_VALUES, &[&org], &everywhere("dsn")).await.expect("rows");
     assert_eq!(named.iter().map(|row| &row.value).collect::<Vec<_>>(), [&Json::Null], "found by its key");
     for format in ["json", "yaml", "toml", "dotenv"] {
-        let text = config::text(call(&test_server, "GET", &format!("/shop/values?format={format}"))).await;
+        let text = config::text(call(&api, "GET", &format!("/shop/values?format={format}"))).await;
         assert!(text.to_lowercase().contains("pool") && !text.to_lowercase().contains("dsn"), "{text}");
     }
-    let (status, refused) = problem(call(&test_server, "GET", "/shop/values/db%2Fdsn?format=raw")).await;
+    let (status, refused) = problem(call(&api, "GET", "/shop/values/db%2Fdsn?format=raw")).await;
     assert_eq!((status, refused.code), (403, Code::Forbidden));
-    let refused =
-        owner.order(routes::VALUE_REVEAL, &[&org, &shop, &config::key("db/dsn")], test_server.id()).await;
+    let refused = owner.order(routes::VALUE_REVEAL, &[&org, &shop, &config::key("db/dsn")], api.id()).await;
     assert_eq!(code(refused), Some(Code::Forbidden), "not even an owner");
-    assert_eq!(shown(&test_server, "shop/eu", "db/dsn").await.as_deref(), Some(VALUE), "inherited");
-    let reader = service(&test_server, &["secrets:reveal"]).await;
-    let plain =
-        reader.order(routes::VALUE_REVEAL, &[&org, &eu, &config::key("db/pool")], test_server.id()).await;
+    assert_eq!(shown(&api, "shop/eu", "db/dsn").await.as_deref(), Some(VALUE), "inherited");
+    let reader = service(&api, &["secrets:reveal"]).await;
+    let plain = reader.order(routes::VALUE_REVEAL, &[&org, &eu, &config::key("db/pool")], api.id()).await;
     assert_eq!(code(plain), Some(Code::NotFound), "that is no secret");
 
     // Sent as it is, whatever it looks like; and what came before can be gone back to.
-    let put =
-        call(&test_server, "PUT", "/shop/values/db%2Fdsn?kind=secret").header("content-type", "text/plain");
+    let put = call(&api, "PUT", "/shop/values/db%2Fdsn?kind=secret").header("content-type", "text/plain");
     good(put.body("31415926535")).await;
-    assert_eq!(shown(&test_server, "shop", "db/dsn").await.as_deref(), Some("31415926535"));
+    assert_eq!(shown(&api, "shop", "db/dsn").await.as_deref(), Some("31415926535"));
     let back = ConfigRollbackRequest {
         release: 1,
         note: String::new(),
         in_steps: false,
         stages: Default::default(),
     };
-    owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], test_server.id(), &back).await.expect("back");
-    assert_eq!(shown(&test_server, "shop", "db/dsn").await.as_deref(), Some(VALUE));
+    owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back).await.expect("back");
+    assert_eq!(shown(&api, "shop", "db/dsn").await.as_deref(), Some(VALUE));
 
     // Who forgets to say that it is a secret is refused, and that is written down without it, too.
     let (status, _) =
-        problem(call(&test_server, "PUT", "/shop/values/db%2Fdsn").json(&json!({ "value": VALUE }))).await;
+        problem(call(&api, "PUT", "/shop/values/db%2Fdsn").json(&json!({ "value": VALUE }))).await;
     assert_eq!(status, 422);
-    let raw = call(&test_server, "PUT", "/shop/values/db%2Fdsn").header("content-type", "text/plain");
+    let raw = call(&api, "PUT", "/shop/values/db%2Fdsn").header("content-type", "text/plain");
     let (status, _) = problem(raw.body("31415926535")).await;
     assert_eq!(status, 422);
-    let all = everything(&test_server).await;
+    let all = everything(&api).await;
     assert!(all.contains("db/dsn"), "names are no secret");
     assert!(all.contains(r#""bytes":"[sealed]""#), "events do not even tell how long it is");
     for hidden in ["sw0rdf1sh", "31415926535"] {
@@ -527,47 +477,45 @@ async fn config_secret_is_encrypted_and_needs_scope_to_read() {
 #[tokio::test]
 async fn making_secret_plaintext_requires_explicit_type() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
+    let api = sealing_world(dir.path()).await;
     for at in ["shop", "shop/eu"] {
-        config::make(&test_server, at, NamespaceSettings::default()).await;
+        config::make(&api, at, NamespaceSettings::default()).await;
     }
-    config::write(&test_server, "shop", vec![secret("a", json!("first"))]).await.expect("written");
+    config::write(&api, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let is_refused = async |at: &str| {
-        let put = call(&test_server, "PUT", &format!("/{}/values/a", at.replace('/', "%2F")));
+        let put = call(&api, "PUT", &format!("/{}/values/a", at.replace('/', "%2F")));
         assert_eq!(problem(put.json(&json!({ "value": "second" }))).await.0, 422, "{at}");
-        let several = config::write(&test_server, at, vec![config::set("a", json!("second"))]).await;
+        let several = config::write(&api, at, vec![config::set("a", json!("second"))]).await;
         assert_eq!(code(several), Some(Code::InvalidValue), "{at}");
     };
     is_refused("shop/eu").await;
     let gone = EditBody { put: PutBody::Inherit, ..config::set("a", Json::Null) };
-    config::write(&test_server, "shop", vec![gone]).await.expect("taken away");
+    config::write(&api, "shop", vec![gone]).await.expect("taken away");
     is_refused("shop").await;
     is_refused("shop/eu").await;
     let body =
         ValueBody { kind: Some(ValueKind::String), value: json!("second"), description: None, tags: None };
     let plain = EditBody { put: PutBody::Set(body), ..config::set("a", Json::Null) };
-    config::write(&test_server, "shop", vec![plain]).await.expect("somebody means it");
-    config::write(&test_server, "shop/eu", vec![config::set("a", json!("third"))])
-        .await
-        .expect("it is none now");
+    config::write(&api, "shop", vec![plain]).await.expect("somebody means it");
+    config::write(&api, "shop/eu", vec![config::set("a", json!("third"))]).await.expect("it is none now");
 }
 
 #[tokio::test]
 async fn form_write_without_type_keeps_existing_type() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    config::make(&test_server, "shop", NamespaceSettings::default()).await;
+    let api = sealing_world(dir.path()).await;
+    config::make(&api, "shop", NamespaceSettings::default()).await;
     let before = vec![secret("a", json!("first")), config::set("b", json!(5))];
-    config::write(&test_server, "shop", before).await.expect("written");
-    let visitor = Visitor::new(&test_server, OWNER).await;
+    config::write(&api, "shop", before).await.expect("written");
+    let visitor = Visitor::new(&api, OWNER).await;
     for (key, value) in [("a", "hunter2"), ("b", "6"), ("c", "new")] {
         let fields = [("namespace", "shop"), ("key", key), ("kind", ""), ("value", value), ("note", "why")];
         let (status, text) = visitor.send("/config/shop", "write-value", &fields).await;
         assert_eq!(status, StatusCode::OK, "{text}");
         assert!(!text.contains("hunter2"), "{text}");
     }
-    assert_eq!(shown(&test_server, "shop", "a").await.as_deref(), Some("hunter2"));
-    let rows = test_server.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
+    assert_eq!(shown(&api, "shop", "a").await.as_deref(), Some("hunter2"));
+    let rows = api.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
     let rows: Vec<_> = rows.expect("rows").into_iter().map(|row| (row.kind, row.value)).collect();
     let [secret, number, text] = [ValueKind::Secret, ValueKind::Number, ValueKind::String];
     assert_eq!(rows, [(secret, Json::Null), (number, json!(6)), (text, json!("new"))]);
@@ -576,12 +524,12 @@ async fn form_write_without_type_keeps_existing_type() {
 #[tokio::test]
 async fn retyped_removed_secret_is_rejected_and_not_echoed() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    config::make(&test_server, "shop", NamespaceSettings::default()).await;
-    config::write(&test_server, "shop", vec![secret("a", json!("first"))]).await.expect("written");
+    let api = sealing_world(dir.path()).await;
+    config::make(&api, "shop", NamespaceSettings::default()).await;
+    config::write(&api, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let gone = EditBody { put: PutBody::Inherit, ..config::set("a", Json::Null) };
-    config::write(&test_server, "shop", vec![gone]).await.expect("taken away");
-    let visitor = Visitor::new(&test_server, OWNER).await;
+    config::write(&api, "shop", vec![gone]).await.expect("taken away");
+    let visitor = Visitor::new(&api, OWNER).await;
     let (at, as_it_is) = ("/config/shop", [("namespace", "shop"), ("kind", ""), ("note", "why")]);
     let typed = [&as_it_is[..], &[("key", "a"), ("value", "hunter2")]].concat();
     let (status, text) = visitor.send(at, "write-value", &typed).await;
@@ -595,7 +543,7 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
         "an empty value takes no other's place: {text}"
     );
     // Another value has the place, or no key has such a name: it is no secret.
-    config::write(&test_server, "shop", vec![config::set("c", json!("before"))]).await.expect("written");
+    config::write(&api, "shop", vec![config::set("c", json!("before"))]).await.expect("written");
     for other in [("c", "no tag!"), ("no key!", "")] {
         let other = [("key", other.0), ("tags", other.1), ("value", "readable"), ("from_page", at)];
         let (status, text) = visitor.send(at, "write-value", &[&as_it_is[..], &other].concat()).await;
@@ -612,9 +560,8 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
     let (edits, stages) = (vec![config::set("c", json!("after"))], "50%;100%".parse().expect("stages"));
     let staged = StagedWriteRequest { edits, note: String::new(), stages, only_if: Vec::new() };
     let (org, shop) = (main_org(), path("shop"));
-    test_server
-        .owner()
-        .write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &shop], test_server.id(), &staged)
+    api.owner()
+        .write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &shop], api.id(), &staged)
         .await
         .expect("it goes out");
     let other = [("key", "d"), ("value", "readable"), ("from_page", at)];
@@ -625,45 +572,44 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
 #[tokio::test]
 async fn writing_back_masked_secret_keeps_its_value() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    config::make(&test_server, "shop", NamespaceSettings::default()).await;
-    let (org, shop, owner) = (main_org(), path("shop"), test_server.owner());
-    let nothing = config::write(&test_server, "shop", vec![secret("a", Json::Null)]).await;
+    let api = sealing_world(dir.path()).await;
+    config::make(&api, "shop", NamespaceSettings::default()).await;
+    let (org, shop, owner) = (main_org(), path("shop"), api.owner());
+    let nothing = config::write(&api, "shop", vec![secret("a", Json::Null)]).await;
     assert_eq!(code(nothing), Some(Code::InvalidValue), "there is none that could stay");
-    config::write(&test_server, "shop", vec![secret("a", json!("first"))]).await.expect("written");
+    config::write(&api, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let mut described = secret("a", Json::Null);
     if let PutBody::Set(body) = &mut described.put {
         body.description = Some("for the database".into());
     }
-    config::write(&test_server, "shop", vec![described]).await.expect("written");
-    assert_eq!(shown(&test_server, "shop", "a").await.as_deref(), Some("first"));
+    config::write(&api, "shop", vec![described]).await.expect("written");
+    assert_eq!(shown(&api, "shop", "a").await.as_deref(), Some("first"));
 
     let draft = DraftRequest { title: "another".into(), edits: vec![secret("a", json!("second"))] };
-    let drafted =
-        owner.write(routes::DRAFT, &[&org, &shop], test_server.id(), &draft).await.expect("drafted");
+    let drafted = owner.write(routes::DRAFT, &[&org, &shop], api.id(), &draft).await.expect("drafted");
     let change: ChangeId = drafted.result.change.expect("a change");
     let view = owner.change(&org, change).await.expect("a difference");
     let PutBody::Set(proposed) = &view.edits[0].proposed else { panic!("{view:?}") };
     assert_eq!((proposed.kind, &proposed.value), (Some(ValueKind::Secret), &Json::Null));
     // The edit as it is shown, with the draft's secret in it and not the one that holds.
     let again = ChangeEdit { edits: vec![secret("a", Json::Null)], ..ChangeEdit::default() };
-    owner.write(routes::CHANGE_EDIT, &[&org, &change], test_server.id(), &again).await.expect("edited");
-    owner.order(routes::CHANGE_SUBMIT, &[&org, &change], test_server.id()).await.expect("submitted");
-    owner.order(routes::CHANGE_PUBLISH, &[&org, &change], test_server.id()).await.expect("published");
-    assert_eq!(shown(&test_server, "shop", "a").await.as_deref(), Some("second"));
+    owner.write(routes::CHANGE_EDIT, &[&org, &change], api.id(), &again).await.expect("edited");
+    owner.order(routes::CHANGE_SUBMIT, &[&org, &change], api.id()).await.expect("submitted");
+    owner.order(routes::CHANGE_PUBLISH, &[&org, &change], api.id()).await.expect("published");
+    assert_eq!(shown(&api, "shop", "a").await.as_deref(), Some("second"));
 }
 
 #[tokio::test]
 async fn config_secret_request_leaves_no_fingerprint() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    config::make(&test_server, "shop", NamespaceSettings::default()).await;
+    let api = sealing_world(dir.path()).await;
+    config::make(&api, "shop", NamespaceSettings::default()).await;
     let (org, shop) = (main_org(), path("shop"));
     let hash = async |edit: EditBody| {
-        let id = test_server.id();
+        let id = api.id();
         let request = WriteRequest { edits: vec![edit], note: String::new(), only_if: Vec::new() };
-        test_server.owner().write(routes::VALUES_WRITE, &[&org, &shop], id, &request).await.expect("written");
-        test_server.core.state().requests.get(id).expect("decided").body
+        api.owner().write(routes::VALUES_WRITE, &[&org, &shop], id, &request).await.expect("written");
+        api.core.state().requests.get(id).expect("decided").body
     };
     let [one, two] = [hash(secret("a", json!("guess"))).await, hash(secret("a", json!("another"))).await];
     assert_eq!(one, two);
@@ -672,12 +618,12 @@ async fn config_secret_request_leaves_no_fingerprint() {
 
 #[tokio::test]
 async fn missing_master_key_rejects_only_secret_config_values() {
-    let test_server = TestServer::start().await;
-    config::make(&test_server, "shop", NamespaceSettings::default()).await;
+    let api = TestServer::start().await;
+    config::make(&api, "shop", NamespaceSettings::default()).await;
     let refused =
-        config::write(&test_server, "shop", vec![secret("a", json!("x")), config::set("b", json!(1))]).await;
+        config::write(&api, "shop", vec![secret("a", json!("x")), config::set("b", json!(1))]).await;
     assert_eq!(code(refused), Some(Code::SecretsSealed));
-    config::write(&test_server, "shop", vec![config::set("b", json!(1))]).await.expect("written");
-    let rows = test_server.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
+    config::write(&api, "shop", vec![config::set("b", json!(1))]).await.expect("written");
+    let rows = api.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
     assert_eq!(rows.expect("rows").len(), 1, "all or nothing");
 }

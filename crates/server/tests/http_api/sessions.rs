@@ -10,9 +10,8 @@ use reqwest::{RequestBuilder, StatusCode};
 use serde_json::json;
 
 /// A request that has the cookie, and all else that a program can make up.
-fn with_cookie(test_server: &TestServer, method: &str, path: &str, cookie: &str) -> RequestBuilder {
-    let request =
-        unmoved().request(method.parse().expect("a method"), format!("{}{path}", test_server.url()));
+fn with_cookie(api: &TestServer, method: &str, path: &str, cookie: &str) -> RequestBuilder {
+    let request = unmoved().request(method.parse().expect("a method"), format!("{}{path}", api.url()));
     request.header("cookie", cookie).header("sec-fetch-site", "same-origin").header("accept", "text/html")
 }
 
@@ -24,17 +23,14 @@ fn create_token(visitor: &Visitor<'_>, id: RequestId) -> RequestBuilder {
 
 #[tokio::test]
 async fn cookies_open_nothing() {
-    let test_server = TestServer::start().await;
-    let (owner, viewer) = (
-        Visitor::new(&test_server, OWNER).await.again(OWNER).await,
-        Visitor::new(&test_server, VIEWER).await,
-    );
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    let (owner, viewer) =
+        (Visitor::new(&api, OWNER).await.again(OWNER).await, Visitor::new(&api, VIEWER).await);
+    let head = api.core.head().event;
     let reads = PAGES.into_iter().chain(["/live", "/do/token"]).map(|path| ("GET", path));
     for (method, path) in reads.chain([("POST", "/do/token"), ("POST", "/logout")]) {
         for path in [path.to_owned(), viewer.path(path)] {
-            let response =
-                with_cookie(&test_server, method, &path, &owner.cookie).send().await.expect("a response");
+            let response = with_cookie(&api, method, &path, &owner.cookie).send().await.expect("a response");
             let location = response.headers().get("location").map(|url| url.to_str().expect("text"));
             let is_refused =
                 location.is_some_and(|url| url.starts_with("/login?")) || response.status() == 401;
@@ -43,48 +39,45 @@ async fn cookies_open_nothing() {
             assert!(!whole.contains(&owner.csrf), "{method} {path}: {whole}");
         }
     }
-    let login =
-        with_cookie(&test_server, "GET", "/login?resume", &owner.cookie).send().await.expect("a response");
+    let login = with_cookie(&api, "GET", "/login?resume", &owner.cookie).send().await.expect("a response");
     assert!(!login.text().await.expect("a page").contains(&owner.csrf));
     // A login with the cookie does not end its session.
-    let login = with_cookie(&test_server, "POST", "/login", &owner.cookie).body(format!("token={VIEWER}"));
+    let login = with_cookie(&api, "POST", "/login", &owner.cookie).body(format!("token={VIEWER}"));
     let login = login.header("content-type", "application/x-www-form-urlencoded").send().await;
     assert_eq!(login.expect("a response").status(), StatusCode::SEE_OTHER);
     assert!(owner.page("/").await.contains("owner in main"));
-    assert_eq!(test_server.core.head().event, head);
+    assert_eq!(api.core.head().event, head);
 
-    let without_cookie =
-        with_cookie(&test_server, "GET", &owner.path("/"), "").send().await.expect("a response");
+    let without_cookie = with_cookie(&api, "GET", &owner.path("/"), "").send().await.expect("a response");
     assert_eq!(without_cookie.status(), StatusCode::SEE_OTHER, "nor is the address of a page enough");
 }
 
 #[tokio::test]
 async fn a_cookie_alone_keeps_no_session_alive() {
-    let test_server = TestServer::start().await;
-    let owner = Visitor::new(&test_server, OWNER).await;
+    let api = TestServer::start().await;
+    let owner = Visitor::new(&api, OWNER).await;
     for _ in 0..2 {
-        test_server.clock.advance(holdfast_types::DurationMs::from_ms(limits::SESSION_IDLE.as_ms() / 2));
-        with_cookie(&test_server, "GET", "/", &owner.cookie).send().await.expect("a response");
+        api.clock.advance(holdfast_types::DurationMs::from_ms(limits::SESSION_IDLE.as_ms() / 2));
+        with_cookie(&api, "GET", "/", &owner.cookie).send().await.expect("a response");
     }
     assert!(owner.is_out().await);
 }
 
 #[tokio::test]
 async fn sibling_domain_cookies_do_not_shadow_session() {
-    let test_server = TestServer::start().await;
-    let (mut owner, viewer) =
-        (Visitor::new(&test_server, OWNER).await, Visitor::new(&test_server, VIEWER).await);
+    let api = TestServer::start().await;
+    let (mut owner, viewer) = (Visitor::new(&api, OWNER).await, Visitor::new(&api, VIEWER).await);
     owner.cookie = format!("city=Köln; {}; {}", viewer.cookie, owner.cookie);
     assert!(owner.page("/").await.contains("owner in main"));
 }
 
 #[tokio::test]
 async fn token_user_and_role_changes_require_reauthentication() {
-    let test_server = TestServer::start().await;
-    member(&test_server, "ann", "owner").await;
+    let api = TestServer::start().await;
+    member(&api, "ann", "owner").await;
     let password = [("name", "ann"), ("password", PASSWORD)];
-    let ann = Visitor::of(&test_server, &enter(&test_server, None, &password).await);
-    let head = test_server.core.head().event;
+    let ann = Visitor::of(&api, &enter(&api, None, &password).await);
+    let head = api.core.head().event;
     for operation in [
         routes::TOKEN_CREATE.path(),
         routes::OWN_TOKEN_CREATE.path(),
@@ -99,19 +92,18 @@ async fn token_user_and_role_changes_require_reauthentication() {
     }
     let page = ann.page("/tokens").await;
     assert!(page.contains("Log in again") && !page.contains("/do/token"), "{page}");
-    let wrong = enter(&test_server, Some(&ann), &[("name", "ann"), ("password", "a guess at it")]).await;
+    let wrong = enter(&api, Some(&ann), &[("name", "ann"), ("password", "a guess at it")]).await;
     assert_eq!(wrong.status(), StatusCode::UNAUTHORIZED);
-    assert_eq!(problem(create_token(&ann, test_server.id())).await.1.code, Code::LoginRequired);
-    assert_eq!(test_server.core.head().event, head);
+    assert_eq!(problem(create_token(&ann, api.id())).await.1.code, Code::LoginRequired);
+    assert_eq!(api.core.head().event, head);
 
-    let (again, id) =
-        (Visitor::of(&test_server, &enter(&test_server, Some(&ann), &password).await), test_server.id());
+    let (again, id) = (Visitor::of(&api, &enter(&api, Some(&ann), &password).await), api.id());
     assert!(ann.is_out().await && again.csrf != ann.csrf, "a thief of the old secrets gains nothing");
     assert_eq!(create_token(&again, id).send().await.expect("a response").status(), StatusCode::OK);
     let form = hidden(&again.page("/tokens").await, "token", "request_id");
 
-    test_server.clock.advance(limits::REAUTHENTICATION_TTL);
-    let (_, late) = problem(create_token(&again, test_server.id())).await;
+    api.clock.advance(limits::REAUTHENTICATION_TTL);
+    let (_, late) = problem(create_token(&again, api.id())).await;
     assert_eq!((late.code, late.outcome), (Code::LoginRequired, Outcome::NotExecuted));
     let (_, repeated) = problem(create_token(&again, id)).await;
     assert_eq!((repeated.code, repeated.outcome), (Code::LoginRequired, Outcome::Unknown), "it did run");

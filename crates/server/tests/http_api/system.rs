@@ -6,43 +6,39 @@ use std::{fs, path::Path};
 
 #[tokio::test]
 async fn rebuilt_view_equals_live_view() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let instance = test_server.place(ONE).await;
-    let views = test_server.owner().rows(routes::VIEWS, &[]).await.expect("views");
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let instance = api.place(ONE).await;
+    let views = api.owner().rows(routes::VIEWS, &[]).await.expect("views");
     assert!(views.len() == 2 && views.iter().all(|view| view.quarantined.is_none()), "{views:?}");
     for view in views {
-        let rebuilt = test_server.owner().start(routes::VIEW_REBUILD, &[&view.name]).await.expect("rebuilt");
+        let rebuilt = api.owner().start(routes::VIEW_REBUILD, &[&view.name]).await.expect("rebuilt");
         assert!(rebuilt.equal && rebuilt.events > 10, "{rebuilt:?}");
         assert_eq!(rebuilt.before, rebuilt.after);
     }
-    let missing =
-        test_server.owner().start(routes::VIEW_REBUILD, &[&"nothing"]).await.expect_err("no such view");
+    let missing = api.owner().start(routes::VIEW_REBUILD, &[&"nothing"]).await.expect_err("no such view");
     assert_eq!(missing.code(), Some(Code::NotFound));
-    assert!(test_server.core.state().instances.contains_key(&instance));
+    assert!(api.core.state().instances.contains_key(&instance));
 }
 
 #[tokio::test]
 async fn health_version_and_whoami_identify_server_and_caller() {
-    let test_server = TestServer::start().await;
-    let ready = test_server.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
+    let api = TestServer::start().await;
+    let ready = api.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
     assert!(ready.ready && ready.reason.is_none());
     assert_eq!((ready.role.as_str(), ready.epoch.get()), ("leader", 1));
-    assert_eq!(
-        test_server.owner().read(routes::VERSION, &[]).await.expect("a version").cluster,
-        "test-cluster"
-    );
-    let live = test_server.bare("GET", routes::HEALTH_LIVE.path()).send().await.expect("an answer");
+    assert_eq!(api.owner().read(routes::VERSION, &[]).await.expect("a version").cluster, "test-cluster");
+    let live = api.bare("GET", routes::HEALTH_LIVE.path()).send().await.expect("an answer");
     assert_eq!(live.status(), 200);
-    let who = test_server.client(FOREIGN).read(routes::WHOAMI, &[]).await.expect("known");
+    let who = api.client(FOREIGN).read(routes::WHOAMI, &[]).await.expect("known");
     assert_eq!((who.org, who.expires), (Some(name("other")), None));
 }
 
 #[tokio::test]
 async fn metrics_use_prometheus_text_format() {
-    let test_server = TestServer::start().await;
-    test_server.apply("registry.test/shop:1").await;
-    let text = test_server.figures().await;
+    let api = TestServer::start().await;
+    api.apply("registry.test/shop:1").await;
+    let text = api.figures().await;
     let mut kinds = std::collections::BTreeSet::new();
     for line in text.lines() {
         if let Some(kind) = line.strip_prefix("# TYPE ") {
@@ -57,7 +53,7 @@ async fn metrics_use_prometheus_text_format() {
         let of = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
         assert!(kinds.contains(name) || of.is_some_and(|of| kinds.contains(of)), "{line} has no type");
     }
-    let head = test_server.core.head().event;
+    let head = api.core.head().event;
     assert!(text.contains(&format!("\nholdfast_log_head_event {head}\n")), "{text}");
     let applied =
         "holdfast_http_requests_total{method=\"POST\",path=\"/v1/orgs/{org}/apply\",status=\"200\"} 1";
@@ -81,21 +77,20 @@ async fn metrics_use_prometheus_text_format() {
 /// Arbitrary requests add no metric lines beyond those of the declared routes.
 #[tokio::test]
 async fn requests_do_not_grow_metric_cardinality() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let lines = async || {
-        let text = test_server.figures().await;
+        let text = api.figures().await;
         text.lines().filter(|line| !line.starts_with('#')).count()
     };
     lines().await;
     let before = lines().await;
     for nth in 0..200 {
         for method in ["GET", "POST", "DELETE", "PUT", "BREW"] {
-            let request =
-                test_server.bare(method, &format!("/v1/nothing-{nth}?x={nth}")).bearer_auth("hf_nobody");
+            let request = api.bare(method, &format!("/v1/nothing-{nth}?x={nth}")).bearer_auth("hf_nobody");
             request.send().await.expect("an answer");
         }
         let path = format!("/v1/orgs/org-{nth}/apps/app-{nth}/envs/env-{nth}");
-        test_server.bare("GET", &path).bearer_auth(OWNER).send().await.expect("an answer");
+        api.bare("GET", &path).bearer_auth(OWNER).send().await.expect("an answer");
     }
     let after = lines().await;
     assert!(after <= before + 12, "{before} lines before, {after} after a thousand requests");
@@ -104,15 +99,9 @@ async fn requests_do_not_grow_metric_cardinality() {
 /// `UPDATE_OPENAPI=1` writes the copy anew.
 #[tokio::test]
 async fn documented_api_spec_matches_served_spec() {
-    let test_server = TestServer::start().await;
-    let served = test_server
-        .bare("GET", routes::OPENAPI.path())
-        .send()
-        .await
-        .expect("an answer")
-        .text()
-        .await
-        .expect("text");
+    let api = TestServer::start().await;
+    let served =
+        api.bare("GET", routes::OPENAPI.path()).send().await.expect("an answer").text().await.expect("text");
     let served: serde_json::Value = serde_json::from_str(&served).expect("JSON");
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
     if std::env::var_os("UPDATE_OPENAPI").is_some() {
@@ -126,14 +115,14 @@ async fn documented_api_spec_matches_served_spec() {
 
 #[tokio::test]
 async fn every_api_spec_path_has_a_handler() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     for path in routes::ALL.iter().map(|operation| operation.path) {
-        let response = test_server.bare("OPTIONS", path).send().await.expect("an answer");
+        let response = api.bare("OPTIONS", path).send().await.expect("an answer");
         // An unmounted path is not found; a mounted one names its allowed methods.
         assert_eq!(response.status(), 405, "{path}");
         let allow = response.headers()["allow"].to_str().expect("text").to_owned();
         for method in allow.split(", ") {
-            let request = test_server.bare(method, path).bearer_auth("hf_nobody");
+            let request = api.bare(method, path).bearer_auth("hf_nobody");
             let status = request.send().await.expect("an answer").status();
             assert!(status != 404 && status != 405 && status != 500, "{method} {path}: {status}");
         }

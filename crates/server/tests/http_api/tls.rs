@@ -25,22 +25,17 @@ fn authority(cluster: &str) -> Authority {
 }
 
 /// Serves this world over TLS as well.
-async fn serve(test_server: &TestServer, identity: &Identity) -> SocketAddr {
+async fn serve(api: &TestServer, identity: &Identity) -> SocketAddr {
     let pin = Some(Fingerprint(identity.fingerprint().expect("a fingerprint")));
     let shown = ApiCertificates::fixed(identity.api().expect("a sound identity"));
-    serve_this(test_server, shown, Options { pin, ..Options::default() }).await
+    serve_this(api, shown, Options { pin, ..Options::default() }).await
 }
 
-async fn serve_this(test_server: &TestServer, shown: ApiCertificates, options: Options) -> SocketAddr {
+async fn serve_this(api: &TestServer, shown: ApiCertificates, options: Options) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound");
-    let router = router(test_server.core.clone(), options);
-    tokio::spawn(serve_with(
-        Arc::new(listener.into()),
-        Transport::Tls(shown),
-        router,
-        test_server.shutdown.clone(),
-    ));
+    let router = router(api.core.clone(), options);
+    tokio::spawn(serve_with(Arc::new(listener.into()), Transport::Tls(shown), router, api.shutdown.clone()));
     address
 }
 
@@ -50,21 +45,21 @@ fn at(address: SocketAddr, identity: &Identity) -> String {
 
 #[tokio::test]
 async fn pinned_fingerprint_connects_and_is_in_join_secret() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let ours = authority("ours");
     let shown = identity(&ours);
-    let address = serve(&test_server, &shown).await;
+    let address = serve(&api, &shown).await;
     let client = Client::new(&at(address, &shown), Some(OWNER.to_owned())).expect("a client");
     assert_eq!(client.read(routes::WHOAMI, &[]).await.expect("served").org, Some(name("main")));
     assert_eq!(client.server(), at(address, &shown));
     // Another member's certificate is as good: all have one authority.
     let other = ours.issue(NodeId::from_u128(8), Timestamp::from_ms(1_700_000_000_000)).expect("issued");
-    let second = serve(&test_server, &other).await;
+    let second = serve(&api, &other).await;
     let client = Client::new(&at(second, &shown), Some(OWNER.to_owned())).expect("a client");
     client.read(routes::WHOAMI, &[]).await.expect("served by the other");
 
     let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
-    let receipt = client.write(routes::JOIN_TOKENS, &[], test_server.id(), &request).await.expect("made");
+    let receipt = client.write(routes::JOIN_TOKENS, &[], api.id(), &request).await.expect("made");
     let secret = receipt.result.secret.expect("a secret");
     let pin = Fingerprint(shown.fingerprint().expect("a fingerprint")).to_string();
     assert!(secret.starts_with("hf") && secret.ends_with(&format!(".{pin}")), "{secret}");
@@ -76,14 +71,14 @@ async fn pinned_fingerprint_connects_and_is_in_join_secret() {
 
 #[tokio::test]
 async fn wrong_ca_is_rejected_with_both_fingerprints() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let (ours, theirs) = (identity(&authority("ours")), identity(&authority("theirs")));
-    let head = test_server.core.head().event;
-    let address = serve(&test_server, &theirs).await;
+    let head = api.core.head().event;
+    let address = serve(&api, &theirs).await;
     let client = Client::new(&at(address, &ours), Some(OWNER.to_owned())).expect("a client");
     let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
     let error = client
-        .write(routes::JOIN_TOKENS, &[], test_server.id(), &request)
+        .write(routes::JOIN_TOKENS, &[], api.id(), &request)
         .await
         .expect_err("not the one that is meant");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
@@ -92,7 +87,7 @@ async fn wrong_ca_is_rejected_with_both_fingerprints() {
         let print = Fingerprint(identity.fingerprint().expect("a fingerprint")).to_string();
         assert!(text.contains(&print), "{text}");
     }
-    assert_eq!(test_server.core.head().event, head);
+    assert_eq!(api.core.head().event, head);
     // Without a fingerprint the roots of this machine are asked, and none knows it.
     let unpinned = Client::new(&format!("https://{address}"), Some(OWNER.to_owned())).expect("a client");
     let error = unpinned.read(routes::WHOAMI, &[]).await.expect_err("nobody vouches for it");
@@ -103,7 +98,7 @@ async fn wrong_ca_is_rejected_with_both_fingerprints() {
 /// The authority's own certificate in the chain proves nothing: it has to have issued the other one.
 #[tokio::test]
 async fn rejects_chain_not_signed_by_presented_ca() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let (ours, theirs) = (identity(&authority("ours")), identity(&authority("theirs")));
     let pem = |text: &str| -> rustls::pki_types::CertificateDer<'static> {
         rustls::pki_types::pem::PemObject::from_pem_slice(text.as_bytes()).expect("a certificate")
@@ -118,7 +113,7 @@ async fn rejects_chain_not_signed_by_presented_ca() {
         .with_no_client_auth()
         .with_single_cert(chain, key)
         .expect("a configuration");
-    let address = serve_this(&test_server, ApiCertificates::fixed(config), Options::default()).await;
+    let address = serve_this(&api, ApiCertificates::fixed(config), Options::default()).await;
     let client = Client::new(&at(address, &ours), Some(OWNER.to_owned())).expect("a client");
     let error =
         client.read(routes::WHOAMI, &[]).await.expect_err("it was not issued by the one that is meant");
@@ -127,9 +122,9 @@ async fn rejects_chain_not_signed_by_presented_ca() {
 
 #[tokio::test]
 async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let ours = identity(&authority("ours"));
-    let address = serve(&test_server, &ours).await;
+    let address = serve(&api, &ours).await;
     // One that says nothing at all keeps no other from being served.
     let silent = TcpStream::connect(address).await.expect("connected");
     let mut plain = TcpStream::connect(address).await.expect("connected");
@@ -157,7 +152,7 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
     // The other way round, too.
     let known = at(address, &ours);
     let (_, pin) = known.split_once('#').expect("a fingerprint");
-    let encrypted = format!("{}#{pin}", test_server.url().replace("http://", "https://"));
+    let encrypted = format!("{}#{pin}", api.url().replace("http://", "https://"));
     let client = Client::new(&encrypted, None).expect("a client");
     let error = client.read(routes::WHOAMI, &[]).await.expect_err("there is no TLS").to_string();
     assert!(error.contains("speaks no TLS"), "{error}");
@@ -169,7 +164,7 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
 
 #[tokio::test]
 async fn expiring_certificate_is_renewed_at_runtime() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let now = holdfast_rt::Clock::now(&holdfast_rt::SystemClock);
     // This server's clock was so far behind that what it makes has ended for everybody else.
     let behind = now.minus(holdfast_server::API_CERTIFICATE_TTL).minus(DurationMs::from_secs(3600));
@@ -177,7 +172,7 @@ async fn expiring_certificate_is_renewed_at_runtime() {
     let ours = Authority::make("ours", behind).expect("an authority");
     let print = identity(&ours).fingerprint().expect("a fingerprint");
     let shown = ApiCertificates::issued(ours, Vec::new(), clock.clone());
-    let address = serve_this(&test_server, shown, Options::default()).await;
+    let address = serve_this(&api, shown, Options::default()).await;
     let client = Client::new(&format!("https://{address}#{}", Fingerprint(print)), Some(OWNER.to_owned()));
     let client = client.expect("a client");
     let error = client.read(routes::WHOAMI, &[]).await.expect_err("it has ended").to_string();
@@ -201,12 +196,12 @@ fn with_authority(
 
 #[tokio::test]
 async fn ca_certificate_verifies_ip_and_name_from_tls_1_2() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let ours = authority("ours");
     let known = identity(&ours);
     let names = holdfast_server::peer::hosts(["one.example:7071"]);
     let shown = ApiCertificates::issued(ours, names, Arc::new(holdfast_rt::SystemClock));
-    let address = serve_this(&test_server, shown, Options::default()).await;
+    let address = serve_this(&api, shown, Options::default()).await;
     let greet = async |config: Arc<rustls::ClientConfig>, name: &'static str| {
         let stream = TcpStream::connect(address).await.expect("connected");
         let name = rustls::pki_types::ServerName::try_from(name).expect("a name");

@@ -16,14 +16,14 @@ use reqwest::StatusCode;
 const PASSWORD: &str = "tables of green rain";
 const OTHER: &str = "seven rivers in winter";
 
-async fn add(test_server: &TestServer, called: &str, role: TokenRole) -> Receipt {
+async fn add(api: &TestServer, called: &str, role: TokenRole) -> Receipt {
     let request = PersonRequest { name: name(called), role, password: Some(Password::new(PASSWORD)) };
-    test_server.owner().write(routes::MEMBER_ADD, &[], test_server.id(), &request).await.expect("added")
+    api.owner().write(routes::MEMBER_ADD, &[], api.id(), &request).await.expect("added")
 }
 
-async fn login(test_server: &TestServer, called: &str, password: &str) -> Result<Session, ClientError> {
+async fn login(api: &TestServer, called: &str, password: &str) -> Result<Session, ClientError> {
     let request = LoginRequest { name: called.to_owned(), password: Password::new(password) };
-    test_server.client("").login(&request, None).await
+    api.client("").login(&request, None).await
 }
 
 /// A session as a browser has it: cookie and CSRF token.
@@ -34,31 +34,29 @@ struct Browser {
 }
 
 impl Browser {
-    async fn open(test_server: &TestServer, called: &str) -> Self {
+    async fn open(api: &TestServer, called: &str) -> Self {
         let body = serde_json::json!({ "name": called, "password": PASSWORD });
-        let answer =
-            test_server.bare("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
+        let answer = api.bare("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
         assert_eq!(answer.status(), StatusCode::OK);
         let set = answer.headers()["set-cookie"].to_str().expect("text").to_owned();
         assert!(set.contains("HttpOnly") && set.contains("SameSite=Strict"), "{set}");
         let cookie = set.split(';').next().expect("a pair").to_owned();
         let answer: serde_json::Value = answer.json().await.expect("JSON");
-        Self { cookie, csrf: answer["csrf"].as_str().expect("a token").to_owned(), origin: test_server.url() }
+        Self { cookie, csrf: answer["csrf"].as_str().expect("a token").to_owned(), origin: api.url() }
     }
 
-    fn read(&self, test_server: &TestServer, path: &str) -> reqwest::RequestBuilder {
-        test_server.bare("GET", path).header("cookie", &self.cookie).header(routes::CSRF, &self.csrf)
+    fn read(&self, api: &TestServer, path: &str) -> reqwest::RequestBuilder {
+        api.bare("GET", path).header("cookie", &self.cookie).header(routes::CSRF, &self.csrf)
     }
 
-    fn write(&self, test_server: &TestServer, method: &str, path: &str) -> reqwest::RequestBuilder {
-        let request =
-            test_server.bare(method, path).header("cookie", &self.cookie).header("origin", &self.origin);
+    fn write(&self, api: &TestServer, method: &str, path: &str) -> reqwest::RequestBuilder {
+        let request = api.bare(method, path).header("cookie", &self.cookie).header("origin", &self.origin);
         let request = request.header(routes::CSRF, &self.csrf);
-        request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())
+        request.header(routes::IDEMPOTENCY_KEY, api.id().to_string())
     }
 
-    async fn status(&self, test_server: &TestServer) -> u16 {
-        self.read(test_server, routes::WHOAMI.path()).send().await.expect("an answer").status().as_u16()
+    async fn status(&self, api: &TestServer) -> u16 {
+        self.read(api, routes::WHOAMI.path()).send().await.expect("an answer").status().as_u16()
     }
 }
 
@@ -72,11 +70,11 @@ fn code(result: Result<impl std::fmt::Debug, ClientError>) -> Option<Code> {
 
 #[tokio::test]
 async fn login_creates_session_that_identifies_user() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Developer).await;
-    let browser = Browser::open(&test_server, "ann").await;
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Developer).await;
+    let browser = Browser::open(&api, "ann").await;
     let who: holdfast_api::Whoami = browser
-        .read(&test_server, routes::WHOAMI.path())
+        .read(&api, routes::WHOAMI.path())
         .send()
         .await
         .expect("an answer")
@@ -84,34 +82,32 @@ async fn login_creates_session_that_identifies_user() {
         .await
         .expect("JSON");
     assert_eq!((who.role, who.member, who.token), (TokenRole::Developer, Some(name("ann")), None));
-    let apply =
-        browser.write(&test_server, "POST", "/v1/orgs/main/apply").json(&shop("registry.test/shop:1"));
+    let apply = browser.write(&api, "POST", "/v1/orgs/main/apply").json(&shop("registry.test/shop:1"));
     assert_eq!(apply.send().await.expect("an answer").status(), StatusCode::OK);
-    let page = test_server
+    let page = api
         .owner()
         .read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default())
         .await
         .expect("events");
     let made = page.events.iter().find(|row| row.kind == "app.created").expect("one");
     assert_eq!(made.actor, who.principal, "the log says who it was");
-    let refused =
-        browser.write(&test_server, "POST", routes::MEMBERS.path()).send().await.expect("an answer");
+    let refused = browser.write(&api, "POST", routes::MEMBERS.path()).send().await.expect("an answer");
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
-    let out = browser.write(&test_server, "POST", routes::LOGOUT.path()).send().await.expect("an answer");
+    let out = browser.write(&api, "POST", routes::LOGOUT.path()).send().await.expect("an answer");
     assert_eq!(out.status(), StatusCode::NO_CONTENT);
-    assert_eq!(browser.status(&test_server).await, 401);
+    assert_eq!(browser.status(&api).await, 401);
 }
 
 #[tokio::test]
 async fn session_writes_require_csrf_token_and_same_origin() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Owner).await;
-    let browser = Browser::open(&test_server, "ann").await;
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Owner).await;
+    let browser = Browser::open(&api, "ann").await;
+    let head = api.core.head().event;
     let bare = || {
-        let request = test_server.bare("POST", "/v1/orgs/main/apply").header("cookie", &browser.cookie);
+        let request = api.bare("POST", "/v1/orgs/main/apply").header("cookie", &browser.cookie);
         let request = request.json(&shop("registry.test/shop:1"));
-        request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())
+        request.header(routes::IDEMPOTENCY_KEY, api.id().to_string())
     };
     let (csrf, own) = (browser.csrf.as_str(), browser.origin.as_str());
     for request in
@@ -127,109 +123,100 @@ async fn session_writes_require_csrf_token_and_same_origin() {
         let (status, problem) = problem(request).await;
         assert_eq!((status, problem.code), (403, Code::Forbidden), "{problem:?}");
     }
-    assert_eq!(test_server.core.head().event, head, "nothing came of any of them");
+    assert_eq!(api.core.head().event, head, "nothing came of any of them");
     let sent = bare().header("origin", own).header(routes::CSRF, csrf).send().await.expect("an answer");
     assert_eq!(sent.status(), StatusCode::OK);
 }
 
 #[tokio::test]
 async fn every_operation_requires_session_and_csrf_token() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Owner).await;
-    add(&test_server, "bea", TokenRole::Owner).await;
-    test_server.apply("registry.test/shop:1").await;
-    let (ann, gone) = (Browser::open(&test_server, "ann").await, Browser::open(&test_server, "bea").await);
-    test_server
-        .owner()
-        .order(routes::MEMBER_REMOVE, &[&name("bea")], test_server.id())
-        .await
-        .expect("removed");
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Owner).await;
+    add(&api, "bea", TokenRole::Owner).await;
+    api.apply("registry.test/shop:1").await;
+    let (ann, gone) = (Browser::open(&api, "ann").await, Browser::open(&api, "bea").await);
+    api.owner().order(routes::MEMBER_REMOVE, &[&name("bea")], api.id()).await.expect("removed");
+    let head = api.core.head().event;
     for (method, path, url) in everything("main").into_iter().filter(|(_, path, _)| !is_open(path)) {
         for cookie in ["holdfast=", "holdfast=hf_unknown", "__Host-holdfast=hf_unknown", &gone.cookie] {
-            let request =
-                test_server.bare(&method, &url).header("cookie", cookie).header("origin", test_server.url());
+            let request = api.bare(&method, &url).header("cookie", cookie).header("origin", api.url());
             let (status, _) = problem(request.header(routes::CSRF, &gone.csrf)).await;
             assert_eq!(status, 401, "{method} {path} with {cookie}");
         }
-        let by_cookie = test_server.bare(&method, &url).header("cookie", &ann.cookie);
-        let (status, _) = problem(by_cookie.header("origin", test_server.url())).await;
+        let by_cookie = api.bare(&method, &url).header("cookie", &ann.cookie);
+        let (status, _) = problem(by_cookie.header("origin", api.url())).await;
         assert_eq!(status, 401, "{method} {path} without the CSRF token");
     }
-    assert_eq!(test_server.core.head().event, head, "nothing was written for any of them");
+    assert_eq!(api.core.head().event, head, "nothing was written for any of them");
 }
 
 #[tokio::test]
 async fn client_supplied_vouched_header_is_ignored() {
-    let test_server = TestServer::start().await;
-    let added = add(&test_server, "ann", TokenRole::Owner).await;
-    let page = test_server.owner().rows(routes::MEMBERS, &[]).await.expect("members");
+    let api = TestServer::start().await;
+    let added = add(&api, "ann", TokenRole::Owner).await;
+    let page = api.owner().rows(routes::MEMBERS, &[]).await.expect("members");
     let header = format!("{} {}", page[0].id, added.event);
     for id in 1..=added.event.get() {
         let header = format!("{} {id}", page[0].id);
         let (status, _) =
-            problem(test_server.bare("GET", routes::WHOAMI.path()).header("holdfast-vouched", header)).await;
+            problem(api.bare("GET", routes::WHOAMI.path()).header("holdfast-vouched", header)).await;
         assert_eq!(status, 401);
     }
     let with_token =
-        test_server.bare("GET", routes::WHOAMI.path()).header("holdfast-vouched", header).bearer_auth(VIEWER);
+        api.bare("GET", routes::WHOAMI.path()).header("holdfast-vouched", header).bearer_auth(VIEWER);
     let who: holdfast_api::Whoami = with_token.send().await.expect("an answer").json().await.expect("JSON");
     assert_eq!(who.role, TokenRole::Viewer);
 }
 
 #[tokio::test]
 async fn session_ends_on_timeout_or_password_role_user_change() {
-    let test_server = TestServer::start().await;
-    let owner = test_server.owner();
+    let api = TestServer::start().await;
+    let owner = api.owner();
     for called in ["ann", "bea", "cid", "dan"] {
-        add(&test_server, called, TokenRole::Viewer).await;
+        add(&api, called, TokenRole::Viewer).await;
     }
     let (ann, bea, cid, dan) = (
-        Browser::open(&test_server, "ann").await,
-        Browser::open(&test_server, "bea").await,
-        Browser::open(&test_server, "cid").await,
-        Browser::open(&test_server, "dan").await,
+        Browser::open(&api, "ann").await,
+        Browser::open(&api, "bea").await,
+        Browser::open(&api, "cid").await,
+        Browser::open(&api, "dan").await,
     );
     for browser in [&ann, &bea, &cid, &dan] {
-        assert_eq!(browser.status(&test_server).await, 200);
+        assert_eq!(browser.status(&api).await, 200);
     }
-    owner.order(routes::MEMBER_REMOVE, &[&name("ann")], test_server.id()).await.expect("removed");
-    assert_eq!(ann.status(&test_server).await, 401);
+    owner.order(routes::MEMBER_REMOVE, &[&name("ann")], api.id()).await.expect("removed");
+    assert_eq!(ann.status(&api).await, 401);
     let change = PersonChange { password: Some(Password::new(OTHER)), ..PersonChange::default() };
-    owner.write(routes::MEMBER_SET, &[&name("bea")], test_server.id(), &change).await.expect("changed");
-    assert_eq!(bea.status(&test_server).await, 401);
-    assert_eq!(code(login(&test_server, "bea", PASSWORD).await), Some(Code::Unauthenticated));
-    login(&test_server, "bea", OTHER).await.expect("the new one");
+    owner.write(routes::MEMBER_SET, &[&name("bea")], api.id(), &change).await.expect("changed");
+    assert_eq!(bea.status(&api).await, 401);
+    assert_eq!(code(login(&api, "bea", PASSWORD).await), Some(Code::Unauthenticated));
+    login(&api, "bea", OTHER).await.expect("the new one");
     let change = PersonChange { role: Some(TokenRole::Auditor), ..PersonChange::default() };
-    owner.write(routes::MEMBER_SET, &[&name("cid")], test_server.id(), &change).await.expect("changed");
-    let nodes = cid.read(&test_server, routes::NODES.path()).send().await.expect("an answer").status();
+    owner.write(routes::MEMBER_SET, &[&name("cid")], api.id(), &change).await.expect("changed");
+    let nodes = cid.read(&api, routes::NODES.path()).send().await.expect("an answer").status();
     assert_eq!(nodes, StatusCode::OK, "a new role counts at once");
-    test_server.clock.advance(almost_idle());
-    assert_eq!(dan.status(&test_server).await, 200);
-    test_server.clock.advance(DurationMs::from_secs(1));
-    assert_eq!(cid.status(&test_server).await, 401, "idle");
-    assert_eq!(dan.status(&test_server).await, 200);
-    let begun = test_server.clock.now();
-    while test_server.clock.now().since(begun) < limits::SESSION_TTL {
-        test_server.clock.advance(almost_idle());
-        dan.status(&test_server).await;
+    api.clock.advance(almost_idle());
+    assert_eq!(dan.status(&api).await, 200);
+    api.clock.advance(DurationMs::from_secs(1));
+    assert_eq!(cid.status(&api).await, 401, "idle");
+    assert_eq!(dan.status(&api).await, 200);
+    let begun = api.clock.now();
+    while api.clock.now().since(begun) < limits::SESSION_TTL {
+        api.clock.advance(almost_idle());
+        dan.status(&api).await;
     }
-    assert_eq!(dan.status(&test_server).await, 401, "old, however often it was used");
+    assert_eq!(dan.status(&api).await, 401, "old, however often it was used");
 }
 
 #[tokio::test]
 async fn stream_ends_with_its_session() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Owner).await;
-    let browser = Browser::open(&test_server, "ann").await;
-    let stream = browser.read(&test_server, routes::EVENTS.path()).header("accept", "text/event-stream");
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Owner).await;
+    let browser = Browser::open(&api, "ann").await;
+    let stream = browser.read(&api, routes::EVENTS.path()).header("accept", "text/event-stream");
     let mut stream = stream.send().await.expect("a stream");
-    test_server.until_streams(1).await;
-    test_server
-        .owner()
-        .order(routes::MEMBER_REMOVE, &[&name("ann")], test_server.id())
-        .await
-        .expect("removed");
+    api.until_streams(1).await;
+    api.owner().order(routes::MEMBER_REMOVE, &[&name("ann")], api.id()).await.expect("removed");
     let ended = async {
         while let Ok(Some(bytes)) = stream.chunk().await {
             assert!(!String::from_utf8_lossy(&bytes).contains("person.removed"), "nothing is shown after it");
@@ -240,38 +227,35 @@ async fn stream_ends_with_its_session() {
 
 #[tokio::test]
 async fn wrong_password_and_unknown_user_get_same_response() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Owner).await;
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Owner).await;
     let answer = async |called: &str| {
         let body = serde_json::json!({ "name": called, "password": "not the password" });
-        let (_, problem) = problem(test_server.bare("POST", routes::LOGIN.path()).json(&body)).await;
+        let (_, problem) = problem(api.bare("POST", routes::LOGIN.path()).json(&body)).await;
         problem
     };
     let (wrong, unknown, none) = (answer("ann").await, answer("bea").await, answer("no name!").await);
     assert_eq!((wrong.code, &wrong), (Code::Unauthenticated, &unknown));
     assert_eq!(wrong, none);
-    assert!(test_server.figures().await.contains("holdfast_logins_total{outcome=\"failed\"} 3"));
+    assert!(api.figures().await.contains("holdfast_logins_total{outcome=\"failed\"} 3"));
 }
 
 /// All of them come from the same address here, as through a proxy.
 #[tokio::test]
 async fn brute_force_does_not_lock_out_known_clients() {
     let dir = tempfile::tempdir().expect("a directory");
-    let test_server = sealing_world(dir.path()).await;
-    add(&test_server, "ann", TokenRole::Owner).await;
+    let api = sealing_world(dir.path()).await;
+    add(&api, "ann", TokenRole::Owner).await;
     let request = |password: &str| LoginRequest { name: "ann".into(), password: Password::new(password) };
-    let before = test_server.client("").login(&request(PASSWORD), None).await.expect("the first one");
+    let before = api.client("").login(&request(PASSWORD), None).await.expect("the first one");
     let device = before.device.as_deref().expect("it is known from now on");
     assert!(device.starts_with("holdfast-device="), "{device}");
-    let browser = Browser::open(&test_server, "ann").await;
+    let browser = Browser::open(&api, "ann").await;
     for _ in 0..holdfast_server::LOGIN_FAILURES_PER_NAME {
-        assert_eq!(
-            code(login(&test_server, "ann", "a guess at a password").await),
-            Some(Code::Unauthenticated)
-        );
+        assert_eq!(code(login(&api, "ann", "a guess at a password").await), Some(Code::Unauthenticated));
     }
     let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
-    let answer = test_server.bare("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
+    let answer = api.bare("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
     assert_eq!(answer.status(), StatusCode::TOO_MANY_REQUESTS);
     let wait: u64 = answer.headers()["retry-after"].to_str().expect("text").parse().expect("seconds");
     assert!(wait > 0 && wait <= holdfast_server::LOGIN_WINDOW.as_ms() / 1000);
@@ -279,7 +263,7 @@ async fn brute_force_does_not_lock_out_known_clients() {
     assert_eq!((problem.code, problem.retry_after_s), (Code::RateLimited, Some(wait)));
     assert!(problem.hint.as_ref().is_some_and(|hint| hint.contains("token")), "{problem:?}");
 
-    let again = test_server.client("").login(&request(PASSWORD), Some(device)).await.expect("not kept out");
+    let again = api.client("").login(&request(PASSWORD), Some(device)).await.expect("not kept out");
     again.logout().await.expect("out");
     let parts: Vec<&str> = device.split('.').collect();
     let [member, nonce, signature] = parts[..] else { panic!("{device}") };
@@ -289,56 +273,48 @@ async fn brute_force_does_not_lock_out_known_clients() {
         format!("holdfast-device={}.{nonce}.{signature}", holdfast_types::PersonId::from_u128(1)),
         "holdfast-device=..".to_owned(),
     ] {
-        let refused = test_server.client("").login(&request(PASSWORD), Some(&forged)).await;
+        let refused = api.client("").login(&request(PASSWORD), Some(&forged)).await;
         assert_eq!(code(refused), Some(Code::RateLimited), "{forged}");
     }
-    add(&test_server, "bea", TokenRole::Viewer).await;
-    login(&test_server, "bea", PASSWORD).await.expect("another name is not kept out");
+    add(&api, "bea", TokenRole::Viewer).await;
+    login(&api, "bea", PASSWORD).await.expect("another name is not kept out");
     let of_bea = LoginRequest { name: "bea".into(), ..request("a guess at a password") };
-    let of_another = test_server.client("").login(&of_bea, Some(device)).await;
+    let of_another = api.client("").login(&of_bea, Some(device)).await;
     assert_eq!(code(of_another), Some(Code::Unauthenticated), "as a stranger");
 
     // What is open goes on, and changes the password.
-    assert_eq!(browser.status(&test_server).await, 200);
+    assert_eq!(browser.status(&api).await, 200);
     let change = PasswordChange { current: Password::new(PASSWORD), password: Password::new(OTHER) };
-    let changed = browser.write(&test_server, "POST", routes::OWN_PASSWORD.path()).json(&change).send().await;
+    let changed = browser.write(&api, "POST", routes::OWN_PASSWORD.path()).json(&change).send().await;
     assert_eq!(changed.expect("an answer").status(), StatusCode::OK);
-    test_server
-        .client("")
-        .login(&request(OTHER), Some(device))
-        .await
-        .expect("known with another password too");
+    api.client("").login(&request(OTHER), Some(device)).await.expect("known with another password too");
     for _ in 0..holdfast_server::LOGIN_FAILURES {
-        let refused = test_server.client("").login(&request(PASSWORD), Some(device)).await;
+        let refused = api.client("").login(&request(PASSWORD), Some(device)).await;
         assert_eq!(code(refused), Some(Code::Unauthenticated));
     }
-    let refused = test_server.client("").login(&request(OTHER), Some(device)).await;
+    let refused = api.client("").login(&request(OTHER), Some(device)).await;
     assert_eq!(code(refused), Some(Code::RateLimited), "a device fails as often as others");
 }
 
 #[tokio::test]
 async fn log_contains_no_password_or_fast_hash() {
-    let test_server = TestServer::start().await;
-    let id = test_server.id();
+    let api = TestServer::start().await;
+    let id = api.id();
     let request = |password: &str| PersonRequest {
         name: name("ann"),
         role: TokenRole::Viewer,
         password: Some(Password::new(password)),
     };
-    let first =
-        test_server.owner().write(routes::MEMBER_ADD, &[], id, &request(PASSWORD)).await.expect("added");
+    let first = api.owner().write(routes::MEMBER_ADD, &[], id, &request(PASSWORD)).await.expect("added");
     // What is remembered of the request has no trace of the password: with another it is the same request.
-    let again = test_server
-        .owner()
-        .write(routes::MEMBER_ADD, &[], id, &request(OTHER))
-        .await
-        .expect("the same verdict");
+    let again =
+        api.owner().write(routes::MEMBER_ADD, &[], id, &request(OTHER)).await.expect("the same verdict");
     assert_eq!(first.event, again.event);
-    login(&test_server, "ann", PASSWORD).await.expect("the first one was taken");
-    let state = test_server.core.state();
+    login(&api, "ann", PASSWORD).await.expect("the first one was taken");
+    let state = api.core.state();
     let person = state.people.values().next().expect("a person");
     assert!(person.hash.starts_with("$argon2id$"), "{}", person.hash);
-    let page = test_server
+    let page = api
         .owner()
         .read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default())
         .await
@@ -349,68 +325,58 @@ async fn log_contains_no_password_or_fast_hash() {
 
 #[tokio::test]
 async fn rejects_weak_password() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let request =
         PersonRequest { name: name("ann"), role: TokenRole::Viewer, password: Some(Password::new("short")) };
-    let refused = test_server.owner().write(routes::MEMBER_ADD, &[], test_server.id(), &request).await;
+    let refused = api.owner().write(routes::MEMBER_ADD, &[], api.id(), &request).await;
     assert_eq!(code(refused), Some(Code::InvalidRequest));
 }
 
 #[tokio::test]
 async fn an_org_keeps_an_owner() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Owner).await;
-    let own = test_server.owner().read(routes::WHOAMI, &[]).await.expect("an answer").token.expect("a token");
-    test_server.owner().order(routes::TOKEN_REVOKE, &[&own], test_server.id()).await.expect("ann is left");
-    let browser = Browser::open(&test_server, "ann").await;
-    let (status, last) = problem(browser.write(&test_server, "DELETE", "/v1/members/ann")).await;
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Owner).await;
+    let own = api.owner().read(routes::WHOAMI, &[]).await.expect("an answer").token.expect("a token");
+    api.owner().order(routes::TOKEN_REVOKE, &[&own], api.id()).await.expect("ann is left");
+    let browser = Browser::open(&api, "ann").await;
+    let (status, last) = problem(browser.write(&api, "DELETE", "/v1/members/ann")).await;
     assert_eq!((status, last.code), (409, Code::Conflict));
-    let demote =
-        browser.write(&test_server, "POST", "/v1/members/ann").json(&serde_json::json!({ "role": "admin" }));
+    let demote = browser.write(&api, "POST", "/v1/members/ann").json(&serde_json::json!({ "role": "admin" }));
     assert_eq!(problem(demote).await.1.code, Code::Conflict);
     // A token of her own is no other owner: it ends with her.
     let body = serde_json::json!({ "name": "laptop", "expires_in": "1h" });
-    let made = browser
-        .write(&test_server, "POST", routes::OWN_TOKENS.path())
-        .json(&body)
-        .send()
-        .await
-        .expect("an answer");
+    let made =
+        browser.write(&api, "POST", routes::OWN_TOKENS.path()).json(&body).send().await.expect("an answer");
     assert_eq!(made.status(), StatusCode::OK);
-    let (_, last) = problem(browser.write(&test_server, "DELETE", "/v1/members/ann")).await;
+    let (_, last) = problem(browser.write(&api, "DELETE", "/v1/members/ann")).await;
     assert_eq!(last.code, Code::Conflict);
     let bea = serde_json::json!({ "name": "bea", "role": "owner", "password": PASSWORD });
-    let added = browser
-        .write(&test_server, "POST", routes::MEMBERS.path())
-        .json(&bea)
-        .send()
-        .await
-        .expect("an answer");
+    let added =
+        browser.write(&api, "POST", routes::MEMBERS.path()).json(&bea).send().await.expect("an answer");
     assert_eq!(added.status(), StatusCode::OK);
-    let gone = browser.write(&test_server, "DELETE", "/v1/members/ann").send().await.expect("an answer");
+    let gone = browser.write(&api, "DELETE", "/v1/members/ann").send().await.expect("an answer");
     assert_eq!(gone.status(), StatusCode::OK, "bea is left");
 }
 
 #[tokio::test]
 async fn admin_manages_all_users_except_owners() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Owner).await;
-    add(&test_server, "bea", TokenRole::Admin).await;
-    let session = login(&test_server, "bea", PASSWORD).await.expect("in");
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Owner).await;
+    add(&api, "bea", TokenRole::Admin).await;
+    let session = login(&api, "bea", PASSWORD).await.expect("in");
     let token = OwnTokenRequest { name: name("t"), role: None, expires_in: DurationMs::from_secs(600) };
-    let secret =
-        session.create_token(test_server.id(), &token).await.expect("made").result.secret.expect("a secret");
-    let admin = test_server.client(&secret);
+    let secret = session.create_token(api.id(), &token).await.expect("made").result.secret.expect("a secret");
+    let admin = api.client(&secret);
     let change = PersonChange { password: Some(Password::new(OTHER)), ..PersonChange::default() };
-    let taken_over = admin.write(routes::MEMBER_SET, &[&name("ann")], test_server.id(), &change).await;
+    let taken_over = admin.write(routes::MEMBER_SET, &[&name("ann")], api.id(), &change).await;
     assert_eq!(code(taken_over), Some(Code::Forbidden), "whoever sets a password has the role");
     assert_eq!(
-        code(admin.order(routes::MEMBER_REMOVE, &[&name("ann")], test_server.id()).await),
+        code(admin.order(routes::MEMBER_REMOVE, &[&name("ann")], api.id()).await),
         Some(Code::Forbidden)
     );
     let promoted = PersonChange { role: Some(TokenRole::Owner), ..PersonChange::default() };
     assert_eq!(
-        code(admin.write(routes::MEMBER_SET, &[&name("bea")], test_server.id(), &promoted).await),
+        code(admin.write(routes::MEMBER_SET, &[&name("bea")], api.id(), &promoted).await),
         Some(Code::Forbidden)
     );
     let request = PersonRequest {
@@ -418,105 +384,86 @@ async fn admin_manages_all_users_except_owners() {
         role: TokenRole::Operator,
         password: Some(Password::new(PASSWORD)),
     };
-    admin.write(routes::MEMBER_ADD, &[], test_server.id(), &request).await.expect("added");
+    admin.write(routes::MEMBER_ADD, &[], api.id(), &request).await.expect("added");
     assert_eq!(
-        code(
-            test_server.client(FOREIGN).order(routes::MEMBER_REMOVE, &[&name("cid")], test_server.id()).await
-        ),
+        code(api.client(FOREIGN).order(routes::MEMBER_REMOVE, &[&name("cid")], api.id()).await),
         Some(Code::NotFound)
     );
-    assert!(test_server.client(FOREIGN).rows(routes::MEMBERS, &[]).await.expect("members").is_empty());
-    admin.order(routes::MEMBER_REMOVE, &[&name("cid")], test_server.id()).await.expect("removed");
+    assert!(api.client(FOREIGN).rows(routes::MEMBERS, &[]).await.expect("members").is_empty());
+    admin.order(routes::MEMBER_REMOVE, &[&name("cid")], api.id()).await.expect("removed");
 }
 
 #[tokio::test]
 async fn personal_token_has_user_permissions_and_ends_with_user() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Developer).await;
-    let session = login(&test_server, "ann", PASSWORD).await.expect("in");
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Developer).await;
+    let session = login(&api, "ann", PASSWORD).await.expect("in");
     let make = async |role| {
         let expires_in = DurationMs::from_secs(600);
-        session.create_token(test_server.id(), &OwnTokenRequest { name: name("t"), role, expires_in }).await
+        session.create_token(api.id(), &OwnTokenRequest { name: name("t"), role, expires_in }).await
     };
     assert_eq!(code(make(Some(TokenRole::Operator)).await), Some(Code::Forbidden));
     let secret = make(None).await.expect("made").result.secret.expect("a secret");
     let reads = make(Some(TokenRole::Viewer)).await.expect("made").result.secret.expect("a secret");
-    let (client, reader) = (test_server.client(&secret), test_server.client(&reads));
+    let (client, reader) = (api.client(&secret), api.client(&reads));
     client
-        .write(routes::APPLY, &[&name("main")], test_server.id(), &shop("registry.test/shop:1"))
+        .write(routes::APPLY, &[&name("main")], api.id(), &shop("registry.test/shop:1"))
         .await
         .expect("applied");
     assert_eq!(client.rows(routes::OWN_TOKENS, &[]).await.expect("tokens").len(), 2);
     assert_eq!(
-        code(
-            reader
-                .write(routes::APPLY, &[&name("main")], test_server.id(), &shop("registry.test/shop:2"))
-                .await
-        ),
+        code(reader.write(routes::APPLY, &[&name("main")], api.id(), &shop("registry.test/shop:2")).await),
         Some(Code::Forbidden)
     );
     // With a token alone no further one is made, which would outlive it.
     let body = serde_json::json!({ "name": "more", "expires_in": "1h" });
-    let more = test_server.bare("POST", routes::OWN_TOKENS.path()).bearer_auth(&secret).json(&body);
-    let (status, _) = problem(more.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string())).await;
+    let more = api.bare("POST", routes::OWN_TOKENS.path()).bearer_auth(&secret).json(&body);
+    let (status, _) = problem(more.header(routes::IDEMPOTENCY_KEY, api.id().to_string())).await;
     assert_eq!(status, 403);
     let demoted = PersonChange { role: Some(TokenRole::Viewer), ..PersonChange::default() };
-    test_server
-        .owner()
-        .write(routes::MEMBER_SET, &[&name("ann")], test_server.id(), &demoted)
-        .await
-        .expect("changed");
+    api.owner().write(routes::MEMBER_SET, &[&name("ann")], api.id(), &demoted).await.expect("changed");
     assert_eq!(
         code(client.read(routes::WHOAMI, &[]).await),
         Some(Code::Forbidden),
         "it may more than ann may now"
     );
     reader.read(routes::WHOAMI, &[]).await.expect("this one does not");
-    test_server
-        .owner()
-        .order(routes::MEMBER_REMOVE, &[&name("ann")], test_server.id())
-        .await
-        .expect("removed");
+    api.owner().order(routes::MEMBER_REMOVE, &[&name("ann")], api.id()).await.expect("removed");
     assert_eq!(code(reader.read(routes::WHOAMI, &[]).await), Some(Code::Unauthenticated));
     session.logout().await.expect_err("it ended with ann");
 }
 
 #[tokio::test]
 async fn password_change_requires_current_password() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Viewer).await;
-    let browser = Browser::open(&test_server, "ann").await;
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Viewer).await;
+    let browser = Browser::open(&api, "ann").await;
     let ask = |current: &str| {
         let change = PasswordChange { current: Password::new(current), password: Password::new(OTHER) };
-        browser.write(&test_server, "POST", routes::OWN_PASSWORD.path()).json(&change)
+        browser.write(&api, "POST", routes::OWN_PASSWORD.path()).json(&change)
     };
     assert_eq!(problem(ask("a guess at a password")).await.1.code, Code::Forbidden);
     assert_eq!(ask(PASSWORD).send().await.expect("an answer").status(), StatusCode::OK);
-    assert_eq!(browser.status(&test_server).await, 401, "what was opened with the old one is shut");
-    login(&test_server, "ann", OTHER).await.expect("the new one");
+    assert_eq!(browser.status(&api).await, 401, "what was opened with the old one is shut");
+    login(&api, "ann", OTHER).await.expect("the new one");
 }
 
 #[tokio::test]
 async fn rejects_cross_origin_login() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Viewer).await;
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Viewer).await;
     let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
-    let foreign =
-        test_server.bare("POST", routes::LOGIN.path()).header("origin", "http://evil.example").json(&body);
+    let foreign = api.bare("POST", routes::LOGIN.path()).header("origin", "http://evil.example").json(&body);
     assert_eq!(problem(foreign).await.0, 403);
 }
 
 #[tokio::test]
 async fn rate_limited_client_gets_retry_after() {
     let slow = holdfast_server::Options { requests_per_second: 1, requests_burst: 3, ..Default::default() };
-    let test_server = TestServer::with(slow).await;
+    let api = TestServer::with(slow).await;
     let one = async |secret: &str| {
-        let answer = test_server
-            .bare("GET", routes::WHOAMI.path())
-            .bearer_auth(secret)
-            .send()
-            .await
-            .expect("an answer");
+        let answer =
+            api.bare("GET", routes::WHOAMI.path()).bearer_auth(secret).send().await.expect("an answer");
         (answer.status(), answer.headers().get("retry-after").cloned())
     };
     let mut turned_away = None;
@@ -535,7 +482,7 @@ async fn rate_limited_client_gets_retry_after() {
 
 #[tokio::test]
 async fn a_service_principal_is_shown_with_its_scopes() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let request = |scopes: &[&str]| TokenRequest {
         name: name("ci"),
         role: TokenRole::Operator,
@@ -544,24 +491,21 @@ async fn a_service_principal_is_shown_with_its_scopes() {
         scopes: Some(scopes.iter().map(|scope| (*scope).to_owned()).collect()),
     };
     for wrong in ["cluster.promote", "confirm:all", "confirm:", "confirm:a.b.c", "confirm:Cluster.promote"] {
-        let refused =
-            test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request(&[wrong])).await;
+        let refused = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request(&[wrong])).await;
         assert_eq!(code(refused), Some(Code::InvalidRequest), "{wrong}");
     }
-    let made = test_server
-        .owner()
-        .write(routes::TOKEN_CREATE, &[], test_server.id(), &request(&["confirm:cluster.promote"]))
-        .await;
+    let made =
+        api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request(&["confirm:cluster.promote"])).await;
     let made = made.expect("made");
-    let rows = test_server.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
+    let rows = api.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
     let row = rows.iter().find(|row| Some(row.id) == made.result.token).expect("listed");
     assert_eq!(row.scopes.as_deref(), Some(&["confirm:cluster.promote".to_owned()][..]));
-    let client = test_server.client(&made.result.secret.expect("a secret"));
+    let client = api.client(&made.result.secret.expect("a secret"));
     assert_eq!(client.read(routes::WHOAMI, &[]).await.expect("in").role, TokenRole::Operator);
 }
 
 /// A service principal that governs, with the one scope that it has.
-async fn governing_service(test_server: &TestServer) -> String {
+async fn governing_service(api: &TestServer) -> String {
     let request = TokenRequest {
         name: name("bot"),
         role: TokenRole::Admin,
@@ -569,15 +513,14 @@ async fn governing_service(test_server: &TestServer) -> String {
         expires_in: DurationMs::from_secs(60),
         scopes: Some(vec!["confirm:cluster.fence".to_owned()]),
     };
-    let made =
-        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
+    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
     made.result.secret.expect("a secret")
 }
 
 #[tokio::test]
 async fn service_principal_cannot_grant_beyond_its_scopes() {
-    let test_server = TestServer::start().await;
-    let bot = test_server.client(&governing_service(&test_server).await);
+    let api = TestServer::start().await;
+    let bot = api.client(&governing_service(&api).await);
     let token = |scopes: Option<&[&str]>| TokenRequest {
         name: name("other"),
         role: TokenRole::Operator,
@@ -586,40 +529,37 @@ async fn service_principal_cannot_grant_beyond_its_scopes() {
         scopes: scopes.map(|all| all.iter().map(|scope| (*scope).to_owned()).collect()),
     };
     for refused in [token(None), token(Some(&["confirm:cluster.promote"]))] {
-        let refused = code(bot.write(routes::TOKEN_CREATE, &[], test_server.id(), &refused).await);
+        let refused = code(bot.write(routes::TOKEN_CREATE, &[], api.id(), &refused).await);
         assert_eq!(refused, Some(Code::Forbidden));
     }
     for within in [token(Some(&[])), token(Some(&["confirm:cluster.fence"]))] {
-        bot.write(routes::TOKEN_CREATE, &[], test_server.id(), &within).await.expect("no more than it has");
+        bot.write(routes::TOKEN_CREATE, &[], api.id(), &within).await.expect("no more than it has");
     }
-    add(&test_server, "ann", TokenRole::Viewer).await;
+    add(&api, "ann", TokenRole::Viewer).await;
     let person =
         PersonRequest { name: name("bea"), role: TokenRole::Viewer, password: Some(Password::new(PASSWORD)) };
-    assert_eq!(
-        code(bot.write(routes::MEMBER_ADD, &[], test_server.id(), &person).await),
-        Some(Code::Forbidden)
-    );
+    assert_eq!(code(bot.write(routes::MEMBER_ADD, &[], api.id(), &person).await), Some(Code::Forbidden));
     let change = PersonChange { role: None, password: Some(Password::new(OTHER)) };
     assert_eq!(
-        code(bot.write(routes::MEMBER_SET, &[&name("ann")], test_server.id(), &change).await),
+        code(bot.write(routes::MEMBER_SET, &[&name("ann")], api.id(), &change).await),
         Some(Code::Forbidden)
     );
     assert_eq!(
-        code(bot.order(routes::MEMBER_REMOVE, &[&name("ann")], test_server.id()).await),
+        code(bot.order(routes::MEMBER_REMOVE, &[&name("ann")], api.id()).await),
         Some(Code::Forbidden)
     );
-    login(&test_server, "ann", PASSWORD).await.expect("is as she was");
+    login(&api, "ann", PASSWORD).await.expect("is as she was");
 }
 
 #[tokio::test]
 async fn user_and_token_verdicts_are_hidden_from_non_owners() {
-    let test_server = TestServer::start().await;
-    add(&test_server, "ann", TokenRole::Viewer).await;
-    test_server.apply("shop:1").await;
+    let api = TestServer::start().await;
+    add(&api, "ann", TokenRole::Viewer).await;
+    api.apply("shop:1").await;
     let verdicts = async |secret: &str| {
         let query =
             holdfast_api::EventsQuery { after: holdfast_types::EventId::ZERO, limit: None, wait: false };
-        let page = test_server.client(secret).read_with(routes::EVENTS, &[], &query).await.expect("events");
+        let page = api.client(secret).read_with(routes::EVENTS, &[], &query).await.expect("events");
         let decided = page.events.into_iter().filter(|event| event.kind == "request.decided");
         decided.map(|event| event.data.get("verdict").map(ToString::to_string)).collect::<Vec<_>>()
     };

@@ -54,23 +54,19 @@ fn ready() -> VolumeReport {
 
 /// A server with a master key, two nodes with room, `shop`, and the detached volume `data` on node one.
 struct VolumeFixture {
-    test_server: TestServer,
+    api: TestServer,
     data: VolumeId,
     keys: tempfile::TempDir,
 }
 
 impl VolumeFixture {
     async fn start() -> Self {
-        let (test_server, keys) =
+        let (api, keys) =
             (TestServer::audited(&SimDisk::new(1)).await, tempfile::tempdir().expect("a directory"));
-        test_server.core.set_keyring(Keyring::new(Source::File(key_file(keys.path(), &KEYS[..1]))).await);
+        api.core.set_keyring(Keyring::new(Source::File(key_file(keys.path(), &KEYS[..1]))).await);
         let first = shop_with(IMAGE, json!([]));
-        test_server
-            .owner()
-            .write(routes::APPLY, &[&"main"], test_server.id(), &first)
-            .await
-            .expect("applied");
-        let mut fixture = Self { test_server, data: VolumeId::from_u128(0), keys };
+        api.owner().write(routes::APPLY, &[&"main"], api.id(), &first).await.expect("applied");
+        let mut fixture = Self { api, data: VolumeId::from_u128(0), keys };
         fixture.lease(NODE_ONE, mib(1000), None).await;
         fixture.lease(NODE_TWO, mib(1000), None).await;
         let request = json!({ "name": "data", "size": "100Mi", "node": "one" });
@@ -92,19 +88,17 @@ impl VolumeFixture {
             images: None,
             volumes: Some(NodeVolumes { room, unsupported: None, usage }),
         };
-        self.test_server.node(node).renew(&lease).await.expect("renewed");
+        self.api.node(node).renew(&lease).await.expect("renewed");
     }
 
     async fn report(&self, node: &str, volume: VolumeId, report: VolumeReport) {
-        self.test_server.node(node).report_volumes(&[(volume, report)].into()).await.expect("reported");
+        self.api.node(node).report_volumes(&[(volume, report)].into()).await.expect("reported");
     }
 
     async fn create(&self, body: Value) -> Result<Receipt, Problem> {
-        let (body, test_server) = (serde_json::from_value(body).expect("a request"), &self.test_server);
-        let created = test_server
-            .owner()
-            .write(routes::VOLUME_CREATE, &[&"main", &"shop", &"prod"], test_server.id(), &body)
-            .await;
+        let (body, api) = (serde_json::from_value(body).expect("a request"), &self.api);
+        let created =
+            api.owner().write(routes::VOLUME_CREATE, &[&"main", &"shop", &"prod"], api.id(), &body).await;
         created.map_err(refusal)
     }
 
@@ -114,31 +108,26 @@ impl VolumeFixture {
         operation: Write<I>,
         body: Value,
     ) -> Result<Receipt, Problem> {
-        let (body, test_server) = (serde_json::from_value(body).expect("a request"), &self.test_server);
-        test_server
-            .owner()
-            .write(operation, &[&"main", &"shop", &"prod", &"data"], test_server.id(), &body)
+        let (body, api) = (serde_json::from_value(body).expect("a request"), &self.api);
+        api.owner()
+            .write(operation, &[&"main", &"shop", &"prod", &"data"], api.id(), &body)
             .await
             .map_err(refusal)
     }
 
     async fn row(&self, volume: &str) -> VolumeRow {
-        self.test_server
-            .owner()
-            .read(routes::VOLUME, &[&"main", &"shop", &"prod", &volume])
-            .await
-            .expect("a volume")
+        self.api.owner().read(routes::VOLUME, &[&"main", &"shop", &"prod", &volume]).await.expect("a volume")
     }
 
     async fn list(&self, query: VolumesQuery) -> Vec<VolumeRow> {
-        self.test_server.owner().rows_with(routes::VOLUMES, &[&"main"], &query).await.expect("volumes")
+        self.api.owner().rows_with(routes::VOLUMES, &[&"main"], &query).await.expect("volumes")
     }
 
     async fn set_store(&self, body: Value) -> Result<Receipt, Problem> {
         let body: BackupStoreRequest = serde_json::from_value(body).expect("a request");
-        self.test_server
+        self.api
             .owner()
-            .write(routes::BACKUP_STORE_SET, &[&"main"], self.test_server.id(), &body)
+            .write(routes::BACKUP_STORE_SET, &[&"main"], self.api.id(), &body)
             .await
             .map_err(refusal)
     }
@@ -146,7 +135,7 @@ impl VolumeFixture {
     /// Sets a store, and reports a proven backup of now, which it returns.
     async fn back_up(&self) -> Backup {
         self.set_store(json!({ "url": STORE, "password": "first-password" })).await.expect("set");
-        let at = self.test_server.clock.now();
+        let at = self.api.clock.now();
         let backup = Backup {
             id: "ab".repeat(32),
             repository: format!("{STORE}/{}", self.data),
@@ -168,24 +157,17 @@ impl VolumeFixture {
 
     async fn lose(&self, node: NodeId) -> Timestamp {
         let offline = Command::Node(NodeCommand::SetHealth { node, health: NodeHealth::Offline });
-        assert!(matches!(
-            self.test_server.core.submit(offline, Actor::System, None).await,
-            Answer::Executed { .. }
-        ));
-        self.test_server.core.state().volumes.all[&self.data].offline.expect("offline")
+        assert!(matches!(self.api.core.submit(offline, Actor::System, None).await, Answer::Executed { .. }));
+        self.api.core.state().volumes.all[&self.data].offline.expect("offline")
     }
 
     async fn explain(&self, path: &str, body: &Value) -> Result<Explained, Problem> {
-        self.test_server.owner().explain_act(path, self.test_server.id(), body).await.map_err(refusal)
+        self.api.owner().explain_act(path, self.api.id(), body).await.map_err(refusal)
     }
 
     async fn confirm(&self, path: &str, explained: &Explained, body: &Value) -> Result<ActDone, Problem> {
         let confirmation = Some((explained.token.as_str(), ConfirmedBy::Script));
-        self.test_server
-            .owner()
-            .run_act(path, self.test_server.id(), confirmation, body)
-            .await
-            .map_err(refusal)
+        self.api.owner().run_act(path, self.api.id(), confirmation, body).await.map_err(refusal)
     }
 
     /// Explains an act and confirms it, with all that is to be acknowledged.
@@ -199,7 +181,7 @@ impl VolumeFixture {
 
     /// Places the instance that has `data`, as the rollout does.
     async fn place(&self) -> InstanceId {
-        let (core, env) = (&self.test_server.core, self.test_server.env());
+        let (core, env) = (&self.api.core, self.api.env());
         let deploy = core.state().envs[&env].target().expect("a deploy");
         let allocate =
             InstanceCommand::AllocateReplica { env, process: name("web"), replica: 0, deploy, node: ONE };
@@ -232,7 +214,7 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
     );
     assert_eq!(row.proven, "no proven copy");
     let backup = fixture.back_up().await;
-    fixture.test_server.clock.advance(DurationMs::from_secs(6 * 3600));
+    fixture.api.clock.advance(DurationMs::from_secs(6 * 3600));
     let usage =
         Usage {
             used: mib(91), free: mib(9), growth_per_day: Some(mib(3)), activity: Some("é".repeat(9000))
@@ -241,7 +223,7 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
     let row = fixture.row(&fixture.data.to_string()).await;
     assert_eq!((row.state, row.used, &row.backups), (VolumeState::Detached, Some(mib(91)), &vec![backup]));
     assert_eq!(row.proven, "last proven copy: 6 h old, restored in 41 s");
-    assert_eq!(row.full_at, Some(fixture.test_server.clock.now().plus(DurationMs::from_secs(3 * 24 * 3600))));
+    assert_eq!(row.full_at, Some(fixture.api.clock.now().plus(DurationMs::from_secs(3 * 24 * 3600))));
     assert_eq!(
         row.activity.as_ref().map(|text| text.chars().count()),
         Some(holdfast_types::limits::DETAIL_CHARS)
@@ -256,10 +238,9 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
     let listed = fixture.list(of("shop")).await;
     assert_eq!((listed.len(), &listed[0]), (2, &row));
     assert_eq!(fixture.list(of("other")).await, []);
-    let status =
-        fixture.test_server.owner().read(routes::ENV, &[&"main", &"shop", &"prod"]).await.expect("a status");
+    let status = fixture.api.owner().read(routes::ENV, &[&"main", &"shop", &"prod"]).await.expect("a status");
     assert_eq!(status.volumes, listed);
-    let figures = fixture.test_server.figures().await;
+    let figures = fixture.api.figures().await;
     let age = format!("holdfast_volume_proven_age_seconds{{volume=\"{}\"}} 21600\n", fixture.data);
     assert!(
         figures.contains(&age) && figures.contains("holdfast_volumes{state=\"detached\"} 1\n"),
@@ -306,11 +287,11 @@ async fn usage_does_not_wake_planner_and_expires_with_lease() {
     let fixture = VolumeFixture::start().await;
     let using = |used| Some(Usage { used: mib(used), ..Usage::default() });
     fixture.lease(NODE_ONE, mib(900), using(1)).await;
-    let changed = fixture.test_server.core.heartbeats().changed();
+    let changed = fixture.api.core.heartbeats().changed();
     fixture.lease(NODE_ONE, mib(800), using(2)).await;
     assert_eq!(fixture.row("data").await.used, Some(mib(2)));
     assert!(!changed.has_changed().expect("it runs"));
-    fixture.test_server.clock.advance(HOUR);
+    fixture.api.clock.advance(HOUR);
     assert_eq!(fixture.row("data").await.used, None);
 }
 
@@ -318,7 +299,7 @@ async fn usage_does_not_wake_planner_and_expires_with_lease() {
 async fn volume_task_is_idempotent_and_result_keyed_by_number() {
     let fixture = VolumeFixture::start().await;
     fixture.report(NODE_ONE, fixture.data, ready()).await;
-    let (client, id) = (fixture.test_server.owner(), fixture.test_server.id());
+    let (client, id) = (fixture.api.owner(), fixture.api.id());
     let body = serde_json::from_value(json!({ "task": "snapshot" })).expect("a request");
     for _ in 0..2 {
         let receipt =
@@ -340,7 +321,7 @@ async fn volume_task_is_idempotent_and_result_keyed_by_number() {
 async fn attach_and_detach_deploy_pinned_image_and_show_downtime() {
     let fixture = VolumeFixture::start().await;
     fixture.report(NODE_ONE, fixture.data, ready()).await;
-    fixture.test_server.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
+    fixture.api.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
     let attach =
         |process, path| fixture.write(routes::VOLUME_ATTACH, json!({ "process": process, "path": path }));
     assert_eq!(attach("db", "/data").await.expect_err("no such process").code, Code::NoSuchProcess);
@@ -356,12 +337,11 @@ async fn attach_and_detach_deploy_pinned_image_and_show_downtime() {
     let row = fixture.row("data").await;
     assert_eq!((row.state, row.attachment.and_then(|it| it.instance)), (VolumeState::InUse, Some(instance)));
     let deploy = attached.deploy.expect("a deploy to follow");
-    let deploy =
-        fixture.test_server.owner().read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &deploy]).await;
+    let deploy = fixture.api.owner().read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &deploy]).await;
     assert_has(&deploy.expect("a deploy").steps, &["volume data was handed over with a gap of 320ms"]);
 
     let detached = fixture.write(routes::VOLUME_DETACH, Value::Null).await.expect("detached").result;
-    let release = &fixture.test_server.core.state().releases[&detached.release.expect("a release")];
+    let release = &fixture.api.core.state().releases[&detached.release.expect("a release")];
     assert_eq!((release.manifest.volumes.len(), &release.image), (0, &pinned(IMAGE)));
     assert!(detached.deploy.is_some());
     assert_eq!(fixture.row("data").await.id, fixture.data, "nothing is deleted");
@@ -373,7 +353,7 @@ async fn plan_shows_volume_changes() {
     fixture.attach().await;
     let volume = |name: &str, size| json!({ "name": name, "process": "web", "path": format!("/{name}"), "size": size });
     let plan = async |image, volumes| {
-        fixture.test_server.owner().plan(&name("main"), &shop_with(image, volumes)).await.expect("a plan")
+        fixture.api.owner().plan(&name("main"), &shop_with(image, volumes)).await.expect("a plan")
     };
     let same = plan(IMAGE, json!([volume("data", "100Mi")])).await;
     assert_eq!((same.changes, same.warnings), (vec![], vec![]));
@@ -396,7 +376,7 @@ async fn lost_node_restore_shows_data_loss_and_needs_confirmation() {
     let backup = fixture.back_up().await;
     fixture.attach().await;
     fixture.place().await;
-    fixture.test_server.clock.advance(HOUR);
+    fixture.api.clock.advance(HOUR);
     let lost = fixture.lose(ONE).await;
     let row = fixture.row("data").await;
     assert_eq!((row.state, row.node_online), (VolumeState::NodeLost, false));
@@ -427,15 +407,10 @@ async fn lost_node_restore_shows_data_loss_and_needs_confirmation() {
     let (row, old) = (fixture.row("data").await, fixture.row(&fixture.data.to_string()).await);
     assert_eq!((row.id, row.node.as_str(), row.last_proven()), (new, "two", Some(&backup)));
     assert_eq!((old.state, old.attachment), (VolumeState::Fenced, None));
-    let fenced =
-        fixture.test_server.node(NODE_ONE).backup_store(fixture.data).await.expect_err("it is fenced");
+    let fenced = fixture.api.node(NODE_ONE).backup_store(fixture.data).await.expect_err("it is fenced");
     assert_eq!(fenced.code(), Some(Code::NotFound));
-    let audit = fixture
-        .test_server
-        .owner()
-        .read_with(routes::AUDIT, &[], &AuditQuery::default())
-        .await
-        .expect("a page");
+    let audit =
+        fixture.api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
     let done = audit.rows.iter().find(|row| row.act.as_deref() == Some("volume.restore_started"));
     let confirmation = done.and_then(|row| row.confirmation.clone()).expect("who confirmed");
     assert_eq!(confirmation.acknowledged, ["partial_view_removes_nothing"]);
@@ -516,7 +491,7 @@ async fn backups_outlive_their_volume_and_its_environment() {
     let rows = fixture.list(VolumesQuery { deleted: true, ..VolumesQuery::default() }).await;
     assert_eq!((rows[0].state, &rows[0].backups), (VolumeState::Deleted, &vec![backup.clone()]));
 
-    fixture.test_server.apply(IMAGE).await;
+    fixture.api.apply(IMAGE).await;
     fixture.act(&(DATA.replace("data", &fixture.data.to_string()) + "/restore"), json!({})).await;
     assert_eq!(fixture.row("data").await.source, Some(backup));
 }
@@ -524,15 +499,12 @@ async fn backups_outlive_their_volume_and_its_environment() {
 #[tokio::test]
 async fn volume_is_isolated_from_other_orgs_and_nodes() {
     let fixture = VolumeFixture::start().await;
-    let (test_server, id) = (&fixture.test_server, fixture.data);
-    assert_eq!(test_server.node(NODE_ONE).backup_store(id).await.expect("its own"), None);
+    let (api, id) = (&fixture.api, fixture.data);
+    assert_eq!(api.node(NODE_ONE).backup_store(id).await.expect("its own"), None);
     fixture.back_up().await;
-    let store = test_server.node(NODE_ONE).backup_store(id).await.expect("its own").expect("a store");
+    let store = api.node(NODE_ONE).backup_store(id).await.expect("its own").expect("a store");
     assert_eq!((store.url.as_str(), store.password.as_str()), (STORE, "first-password"));
-    assert_eq!(
-        test_server.node(NODE_TWO).backup_store(id).await.expect_err("not its").code(),
-        Some(Code::NotFound)
-    );
+    assert_eq!(api.node(NODE_TWO).backup_store(id).await.expect_err("not its").code(), Some(Code::NotFound));
     let before = fixture.row("data").await;
     fixture
         .report(NODE_TWO, id, VolumeReport { sequence: 99, condition: Condition::Deleted, ..ready() })
@@ -540,15 +512,15 @@ async fn volume_is_isolated_from_other_orgs_and_nodes() {
     fixture.lease(NODE_TWO, mib(1), Some(Usage::default())).await;
     assert_eq!(fixture.row("data").await, before);
 
-    let (foreign, mut theirs) = (test_server.client(FOREIGN), shop(IMAGE));
+    let (foreign, mut theirs) = (api.client(FOREIGN), shop(IMAGE));
     theirs.manifest.routes.clear();
-    foreign.write(routes::APPLY, &[&"other"], test_server.id(), &theirs).await.expect("applied");
+    foreign.write(routes::APPLY, &[&"other"], api.id(), &theirs).await.expect("applied");
     assert_eq!(foreign.rows(routes::VOLUMES, &[&"other"]).await.expect("a list"), []);
     let shown = foreign.read(routes::VOLUME, &[&"other", &"shop", &"prod", &id]).await;
     assert_eq!(shown.expect_err("not theirs").code(), Some(Code::NotFound));
     for act in ["restore", "delete"] {
         let path = format!("/v1/orgs/other/apps/shop/envs/prod/volumes/{id}/{act}");
-        let explained = foreign.explain_act(&path, test_server.id(), &json!({})).await;
+        let explained = foreign.explain_act(&path, api.id(), &json!({})).await;
         assert_eq!(explained.expect_err("not theirs").code(), Some(Code::NotFound));
     }
     assert_eq!(
@@ -563,17 +535,15 @@ async fn volume_is_isolated_from_other_orgs_and_nodes() {
 #[tokio::test]
 async fn developer_cannot_set_host_path_or_endpoint() {
     let fixture = VolumeFixture::start().await;
-    let (test_server, role) = (&fixture.test_server, TokenRole::Developer);
+    let (api, role) = (&fixture.api, TokenRole::Developer);
     let request = TokenRequest { name: name("developer"), role, org: None, expires_in: HOUR, scopes: None };
-    let token =
-        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
-    let developer = test_server.client(&token.result.secret.expect("a secret"));
+    let token = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
+    let developer = api.client(&token.result.secret.expect("a secret"));
     let store = BackupStoreRequest { url: Some("/etc".into()), ..BackupStoreRequest::default() };
-    let set = developer.write(routes::BACKUP_STORE_SET, &[&"main"], test_server.id(), &store).await;
+    let set = developer.write(routes::BACKUP_STORE_SET, &[&"main"], api.id(), &store).await;
     assert_eq!(set.expect_err("an operator's").code(), Some(Code::Forbidden));
-    let restore = developer
-        .explain_act(&format!("{DATA}/restore"), test_server.id(), &json!({ "repository": "/etc" }))
-        .await;
+    let restore =
+        developer.explain_act(&format!("{DATA}/restore"), api.id(), &json!({ "repository": "/etc" })).await;
     assert_eq!(restore.expect_err("an operator's").code(), Some(Code::Forbidden));
 }
 
@@ -581,13 +551,7 @@ async fn developer_cannot_set_host_path_or_endpoint() {
 async fn store_password_is_generated_once_and_survives_updates() {
     let fixture = VolumeFixture::start().await;
     let store = async || {
-        fixture
-            .test_server
-            .node(NODE_ONE)
-            .backup_store(fixture.data)
-            .await
-            .expect("its own")
-            .expect("a store")
+        fixture.api.node(NODE_ONE).backup_store(fixture.data).await.expect("its own").expect("a store")
     };
     for body in [
         json!({}),
@@ -628,12 +592,12 @@ async fn store_opens_after_master_key_rotation() {
     let fixture = VolumeFixture::start().await;
     fixture.back_up().await;
     key_file(fixture.keys.path(), &[KEYS[1], KEYS[0]]);
-    fixture.test_server.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
+    fixture.api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
     let only_new = Keyring::new(Source::File(key_file(fixture.keys.path(), &KEYS[1..]))).await;
-    for (env, key) in fixture.test_server.core.state().secrets.keys() {
+    for (env, key) in fixture.api.core.state().secrets.keys() {
         only_new.open(env, key).await.expect("the old key is not needed");
     }
-    let store = fixture.test_server.node(NODE_ONE).backup_store(fixture.data).await.expect("it opens");
+    let store = fixture.api.node(NODE_ONE).backup_store(fixture.data).await.expect("it opens");
     assert_eq!(store.expect("a store").password, "first-password");
 }
 
@@ -643,7 +607,7 @@ async fn unknown_volumes_are_reported_before_creating_empty_one() {
     let seen = async |fixture: &VolumeFixture, volume: &str| {
         fixture.lease(NODE_ONE, mib(1000), Some(Usage::default())).await;
         let volumes = json!([{ "name": volume, "process": "web", "path": "/data", "size": "100Mi" }]);
-        let owner = fixture.test_server.owner();
+        let owner = fixture.api.owner();
         let plan = owner.plan(&name("main"), &shop_with(IMAGE, volumes)).await.expect("a plan");
         let nodes = owner.rows(routes::NODES, &[]).await.expect("nodes");
         let texts = nodes.into_iter().filter_map(|node| node.unknown_volumes).chain(plan.warnings);
@@ -661,9 +625,8 @@ async fn restore_lists_other_volumes_blocking_its_process() {
     fixture.create(json!({ "name": "wal", "size": "100Mi", "node": "one" })).await.expect("created");
     let volume =
         |name| json!({ "name": name, "process": "web", "path": format!("/{name}"), "size": "100Mi" });
-    let (test_server, both) =
-        (&fixture.test_server, shop_with(IMAGE, json!([volume("data"), volume("wal")])));
-    test_server.owner().write(routes::APPLY, &[&"main"], test_server.id(), &both).await.expect("applied");
+    let (api, both) = (&fixture.api, shop_with(IMAGE, json!([volume("data"), volume("wal")])));
+    api.owner().write(routes::APPLY, &[&"main"], api.id(), &both).await.expect("applied");
     for (to, text) in
         [("one", "web runs on one"), ("two", "web is then down until these are restored to two")]
     {
@@ -675,7 +638,7 @@ async fn restore_lists_other_volumes_blocking_its_process() {
 #[tokio::test]
 async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
     let fixture = VolumeFixture::start().await;
-    let test_server = &fixture.test_server;
+    let api = &fixture.api;
     fixture.back_up().await;
     let credentials = json!({ "AWS_ACCESS_KEY_ID": "the-key-id", "AWS_SECRET_ACCESS_KEY": "the-secret-key" });
     let same =
@@ -694,25 +657,19 @@ async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
     let explained = fixture.act("/v1/orgs/main/backup-store/replace", change).await;
     assert_has(&explained.irreversible, &["open only with the old password"]);
     assert_eq!(explained.overrides[0].invariant, "backups_stay_readable");
-    let store =
-        test_server.node(NODE_ONE).backup_store(fixture.data).await.expect("its own").expect("a store");
+    let store = api.node(NODE_ONE).backup_store(fixture.data).await.expect("its own").expect("a store");
     assert_eq!(store.password, "second-password");
 
-    let shown = test_server.client(VIEWER).read(routes::BACKUP_STORE, &[&"main"]).await.expect("a store");
+    let shown = api.client(VIEWER).read(routes::BACKUP_STORE, &[&"main"]).await.expect("a store");
     assert_eq!((shown.url.as_str(), shown.backups), (STORE, 1));
-    let events = test_server
-        .owner()
-        .read_with(routes::EVENTS, &[], &EventsQuery::default())
-        .await
-        .expect("events")
-        .events;
+    let events =
+        api.owner().read_with(routes::EVENTS, &[], &EventsQuery::default()).await.expect("events").events;
     let set = events.iter().rfind(|event| event.kind == "volume.store_set").expect("an event");
     assert_eq!(set.data["store_set"]["sealed"], "[sealed]");
     // The confirmation is in the journal before its act runs, with the request.
-    let audit =
-        test_server.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
+    let audit = api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
     assert!(json!(audit).to_string().contains("\"password\":\"[redacted]\""), "{audit:?}");
-    let log = test_server.core.events(EventId::ZERO, 1000).expect("the log");
+    let log = api.core.events(EventId::ZERO, 1000).expect("the log");
     let stored: Vec<u8> = log.iter().flat_map(holdfast_domain::codec::encode).collect();
     let all = json!([seen, explained, shown, events, audit, String::from_utf8_lossy(&stored)]).to_string();
     for secret in ["first-password", "second-password", "the-key-id", "the-secret-key"] {
@@ -725,7 +682,7 @@ async fn request_hash_does_not_leak_store_secrets() {
     let fixture = VolumeFixture::start().await;
     fixture.set_store(json!({ "url": STORE })).await.expect("set");
     let hash = || {
-        let log = fixture.test_server.core.events(EventId::ZERO, 1000).expect("the log");
+        let log = fixture.api.core.events(EventId::ZERO, 1000).expect("the log");
         let hashes = log.into_iter().filter_map(|envelope| match envelope.event {
             Event::RequestDecided { body, .. } => Some(body),
             _ => None,

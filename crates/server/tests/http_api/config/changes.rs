@@ -28,7 +28,7 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
     let drafted = row(&desk, change).await;
     assert_eq!((drafted.stage, drafted.hash, drafted.keys), (ChangeStage::Draft, None, 2));
     assert_eq!((drafted.author.name.as_str(), drafted.namespace), ("cid", path("shop/prod")));
-    let (main, id) = (org(), desk.test_server.id());
+    let (main, id) = (org(), desk.api.id());
     let submitted =
         desk.as_("cid").order(routes::CHANGE_SUBMIT, &[&main, &change], id).await.expect("submitted");
     assert_eq!(kinds(&submitted), ["change.submitted", "request.decided"]);
@@ -37,7 +37,7 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
     assert_eq!(again.event, submitted.event);
     let comment = CommentRequest { text: "why this port?".into() };
     desk.as_("bob")
-        .write(routes::CHANGE_COMMENT, &[&main, &change], desk.test_server.id(), &comment)
+        .write(routes::CHANGE_COMMENT, &[&main, &change], desk.api.id(), &comment)
         .await
         .expect("said");
 
@@ -53,7 +53,7 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
     assert_eq!(problem(desk.publish("cid", change).await).code, Code::NotAReviewer);
     assert_eq!(desk.holds("db/host"), None, "nothing yet");
 
-    let id = desk.test_server.id();
+    let id = desk.api.id();
     let published =
         desk.as_("bob").order(routes::CHANGE_PUBLISH, &[&main, &change], id).await.expect("published");
     assert_eq!(kinds(&published), ["change.published", "request.decided"]);
@@ -83,10 +83,9 @@ async fn approval_requires_reviewed_revision_and_permission() {
         assert_eq!(refused.code, Code::NotAReviewer, "{refused:?}");
     }
     // The first owner's token belongs to no user, so it does not count for four eyes.
-    let (main, id) = (org(), || desk.test_server.id());
-    let nobody = problem(
-        desk.test_server.owner().write(routes::CHANGE_APPROVE, &[&main, &change], id(), &first).await,
-    );
+    let (main, id) = (org(), || desk.api.id());
+    let nobody =
+        problem(desk.api.owner().write(routes::CHANGE_APPROVE, &[&main, &change], id(), &first).await);
     assert_eq!(nobody.code, Code::FourEyes, "{nobody:?}");
     let bob = desk.as_("bob");
     for (hash, code) in [("0".repeat(64), Code::BaseMoved), ("00".into(), Code::InvalidRequest)] {
@@ -142,11 +141,11 @@ async fn named_reviewer_can_review_regardless_of_role() {
     let (main, comment) = (org(), CommentRequest { text: "hello".into() });
     let vic = desk.as_("vic");
     let refused =
-        problem(vic.write(routes::CHANGE_COMMENT, &[&main, &change], desk.test_server.id(), &comment).await);
+        problem(vic.write(routes::CHANGE_COMMENT, &[&main, &change], desk.api.id(), &comment).await);
     assert_eq!(refused.code, Code::NotAReviewer, "{refused:?}");
     let request = DraftRequest { title: "mine".into(), edits: vec![set("b", "2")] };
     let at = path("shop/prod");
-    let refused = problem(vic.write(routes::DRAFT, &[&main, &at], desk.test_server.id(), &request).await);
+    let refused = problem(vic.write(routes::DRAFT, &[&main, &at], desk.api.id(), &request).await);
     assert_eq!(refused.code, Code::Forbidden, "{refused:?}");
     // Read-only users cannot publish where direct writes are allowed, either.
     let open =
@@ -164,10 +163,10 @@ async fn base_change_voids_approvals_and_shows_its_values() {
     desk.publish("bob", base).await.expect("published");
     let late = desk.submitted("cid", vec![set("a", "mine"), set("c", "new")]).await;
     desk.approve("bob", late).await.expect("approved");
-    let (main, at) = (org(), Some(desk.test_server.clock.now().plus(DurationMs::from_secs(60))));
+    let (main, at) = (org(), Some(desk.api.clock.now().plus(DurationMs::from_secs(60))));
     let schedule = ScheduleRequest { at };
     desk.as_("bob")
-        .write(routes::CHANGE_SCHEDULE, &[&main, &late], desk.test_server.id(), &schedule)
+        .write(routes::CHANGE_SCHEDULE, &[&main, &late], desk.api.id(), &schedule)
         .await
         .expect("scheduled");
     assert_eq!(row(&desk, late).await.scheduled, at);
@@ -194,13 +193,10 @@ async fn base_change_voids_approvals_and_shows_its_values() {
     assert_eq!(problem(desk.publish("bob", late).await).code, Code::BaseMoved);
     let rebase = ChangeEdit { rebase: true, ..ChangeEdit::default() };
     desk.as_("cid")
-        .write(routes::CHANGE_EDIT, &[&main, &late], desk.test_server.id(), &rebase)
+        .write(routes::CHANGE_EDIT, &[&main, &late], desk.api.id(), &rebase)
         .await
         .expect("rebased");
-    desk.as_("cid")
-        .order(routes::CHANGE_SUBMIT, &[&main, &late], desk.test_server.id())
-        .await
-        .expect("submitted");
+    desk.as_("cid").order(routes::CHANGE_SUBMIT, &[&main, &late], desk.api.id()).await.expect("submitted");
     desk.approve("bob", late).await.expect("approved anew");
     desk.publish("bob", late).await.expect("published");
     assert_eq!(desk.holds("a").as_deref(), Some("mine"));
@@ -217,11 +213,7 @@ async fn inherited_fallback_value_is_shown_before_approval() {
     let published = async |at: &str, value: &str| {
         let request = WriteRequest { edits: vec![set("a", value)], note: String::new(), only_if: Vec::new() };
         let of: PathParams<'_> = &[&org(), &path(at)];
-        desk.test_server
-            .owner()
-            .write(routes::VALUES_WRITE, of, desk.test_server.id(), &request)
-            .await
-            .expect("written");
+        desk.api.owner().write(routes::VALUES_WRITE, of, desk.api.id(), &request).await.expect("written");
     };
     published("shop", "everywhere").await;
     let change = desk.submitted("cid", vec![set("a", "here")]).await;
@@ -249,7 +241,7 @@ async fn change_is_diffed_against_release_being_rolled_out() {
         let change = desk.submitted("cid", vec![set("a", value)]).await;
         desk.approve("bob", change).await.expect("approved");
         let request = StagedPublishRequest { stages: stages.parse().expect("stages") };
-        let id = desk.test_server.id();
+        let id = desk.api.id();
         desk.as_("bob")
             .write(routes::CHANGE_ROLLOUT, &[&org(), &change], id, &request)
             .await
@@ -269,7 +261,7 @@ async fn change_is_diffed_against_release_being_rolled_out() {
 async fn rejected_and_withdrawn_changes_include_reason() {
     let desk = Desk::new().await;
     let change = desk.submitted("cid", vec![set("a", "1")]).await;
-    let (main, id) = (org(), || desk.test_server.id());
+    let (main, id) = (org(), || desk.api.id());
     let no = |reason: &str| RejectRequest { revision: 1, reason: reason.into() };
     let bob = desk.as_("bob");
     let silent = problem(bob.write(routes::CHANGE_REJECT, &[&main, &change], id(), &no(" ")).await);
@@ -297,21 +289,21 @@ async fn lists_changes_newest_first_with_paging_and_filters() {
     desk.namespace("other", Settings::default()).await;
     let mut all = Vec::new();
     for nth in 0..5 {
-        desk.test_server.clock.advance(DurationMs::from_ms(1));
+        desk.api.clock.advance(DurationMs::from_ms(1));
         all.push(desk.draft("cid", vec![set(&format!("k{nth}"), nth)]).await);
     }
     let (main, other) = (org(), path("other"));
-    desk.test_server.clock.advance(DurationMs::from_ms(1));
+    desk.api.clock.advance(DurationMs::from_ms(1));
     let request = DraftRequest { title: "elsewhere".into(), edits: vec![set("a", 1)] };
     let receipt = desk
         .as_("cid")
-        .write(routes::DRAFT, &[&main, &other], desk.test_server.id(), &request)
+        .write(routes::DRAFT, &[&main, &other], desk.api.id(), &request)
         .await
         .expect("drafted");
     all.push(drafted(&receipt));
     let gone = WithdrawRequest::default();
     desk.as_("cid")
-        .write(routes::CHANGE_WITHDRAW, &[&main, &all[0]], desk.test_server.id(), &gone)
+        .write(routes::CHANGE_WITHDRAW, &[&main, &all[0]], desk.api.id(), &gone)
         .await
         .expect("withdrawn");
     all.reverse();
@@ -328,9 +320,9 @@ async fn lists_changes_newest_first_with_paging_and_filters() {
     assert_eq!(ids(asked(of_other).await.expect("rows")), all[..1]);
     let nowhere = ChangesQuery { namespace: Some(path("nowhere")), ..every.clone() };
     assert_eq!(problem(asked(nowhere).await).code, Code::NotFound);
-    let wrong = desk.test_server.bare("GET", "/v1/orgs/main/changes?cursor=x").bearer_auth("hf_vic");
+    let wrong = desk.api.bare("GET", "/v1/orgs/main/changes?cursor=x").bearer_auth("hf_vic");
     assert_eq!(crate::http_api::test_server::problem(wrong).await.1.code, Code::InvalidRequest);
-    let foreign = desk.test_server.client(FOREIGN).change(&name("other"), all[0]).await;
+    let foreign = desk.api.client(FOREIGN).change(&name("other"), all[0]).await;
     assert_eq!(problem(foreign).code, Code::NotFound, "a change of another org");
 }
 
@@ -344,7 +336,7 @@ async fn large_diff_is_paginated() {
     desk.publish("bob", first).await.expect("published");
     let second = desk.submitted("cid", two("y")).await;
     let url = format!("/v1/orgs/main/changes/{second}");
-    let piece = desk.test_server.bare("GET", &url).bearer_auth("hf_vic").send().await.expect("an answer");
+    let piece = desk.api.bare("GET", &url).bearer_auth("hf_vic").send().await.expect("an answer");
     let piece: holdfast_api::ChangeView = piece.json().await.expect("a change");
     assert_eq!((piece.edits.len(), piece.next), (1, Some(key("a"))));
     let whole = desk.as_("vic").change(&org(), second).await.expect("all of it");
@@ -354,7 +346,7 @@ async fn large_diff_is_paginated() {
     let request = DraftRequest { title: "too large".into(), edits: proposal };
     let at = path("shop/prod");
     let refused =
-        problem(desk.as_("cid").write(routes::DRAFT, &[&org(), &at], desk.test_server.id(), &request).await);
+        problem(desk.as_("cid").write(routes::DRAFT, &[&org(), &at], desk.api.id(), &request).await);
     assert_eq!((refused.code, refused.path.as_deref()), (Code::InvalidValue, Some("a")), "{refused:?}");
 }
 
@@ -362,38 +354,30 @@ async fn large_diff_is_paginated() {
 async fn schedule_requires_future_time_and_approved_change() {
     let desk = Desk::new().await;
     let change = desk.submitted("cid", vec![set("a", "1")]).await;
-    let (main, now) = (org(), desk.test_server.clock.now());
+    let (main, now) = (org(), desk.api.clock.now());
     let bob = desk.as_("bob");
     let at = |seconds| ScheduleRequest { at: Some(now.plus(DurationMs::from_secs(seconds))) };
-    let early =
-        problem(bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &at(60)).await);
+    let early = problem(bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.api.id(), &at(60)).await);
     assert_eq!(early.code, Code::ApprovalsMissing);
     desk.approve("bob", change).await.expect("approved");
     for seconds in [0, 400 * 24 * 3600] {
-        let wrong = problem(
-            bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &at(seconds)).await,
-        );
+        let wrong =
+            problem(bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.api.id(), &at(seconds)).await);
         assert_eq!(wrong.code, Code::InvalidRequest, "{wrong:?}");
     }
     let cid = problem(
-        desk.as_("cid")
-            .write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &at(60))
-            .await,
+        desk.as_("cid").write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.api.id(), &at(60)).await,
     );
     assert_eq!(cid.code, Code::NotAReviewer);
-    bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &at(60))
-        .await
-        .expect("scheduled");
+    bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.api.id(), &at(60)).await.expect("scheduled");
     let never = ScheduleRequest::default();
-    bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.test_server.id(), &never)
-        .await
-        .expect("not any more");
+    bob.write(routes::CHANGE_SCHEDULE, &[&main, &change], desk.api.id(), &never).await.expect("not any more");
     assert_eq!(row(&desk, change).await.scheduled, None);
 }
 
 /// A figure of the server.
-async fn figure(test_server: &TestServer, name: &str) -> String {
-    let page = test_server.figures().await;
+async fn figure(api: &TestServer, name: &str) -> String {
+    let page = api.figures().await;
     let line = page.lines().find_map(|line| line.strip_prefix(&format!("holdfast_{name} ")));
     line.unwrap_or_else(|| panic!("no {name} in {page}")).to_owned()
 }
@@ -408,15 +392,14 @@ async fn break_glass_needs_confirmation_and_scope_and_is_reported() {
         acknowledge: acknowledge.iter().map(ToString::to_string).collect(),
     };
     let typed = "shop/prod without review";
-    assert_eq!(figure(&desk.test_server, "config_break_glass_age_seconds").await, "+Inf");
-    let developer = desk.as_("cid").explain_act(&url, desk.test_server.id(), &body(&[])).await;
+    assert_eq!(figure(&desk.api, "config_break_glass_age_seconds").await, "+Inf");
+    let developer = desk.as_("cid").explain_act(&url, desk.api.id(), &body(&[])).await;
     assert_eq!(problem(developer).code, Code::Forbidden);
-    let bare =
-        problem(desk.as_("ann").run_act::<ActDone>(&url, desk.test_server.id(), None, &body(&[typed])).await);
+    let bare = problem(desk.as_("ann").run_act::<ActDone>(&url, desk.api.id(), None, &body(&[typed])).await);
     assert_eq!(bare.code, Code::ConfirmationRequired);
 
     let confirm = async |called: &str, acknowledge: &[&str]| {
-        let (client, id) = (desk.as_(called), desk.test_server.id());
+        let (client, id) = (desk.as_(called), desk.api.id());
         let explanation = client.explain_act(&url, id, &body(&[])).await.expect("explained");
         let by = (explanation.token.as_str(), ConfirmedBy::Script);
         let done = client.run_act::<ActDone>(&url, id, Some(by), &body(acknowledge)).await;
@@ -439,15 +422,10 @@ async fn break_glass_needs_confirmation_and_scope_and_is_reported() {
     assert!(done.expect("published").done.contains("without review (the shop is down)"));
     assert_eq!(desk.holds("limit").as_deref(), Some("10"));
 
-    assert_eq!(figure(&desk.test_server, "config_break_glass_total").await, "1");
-    assert_eq!(figure(&desk.test_server, "config_break_glass_age_seconds").await, "0");
-    let rows = desk
-        .test_server
-        .owner()
-        .read_with(routes::AUDIT, &[], &AuditQuery::default())
-        .await
-        .expect("a page")
-        .rows;
+    assert_eq!(figure(&desk.api, "config_break_glass_total").await, "1");
+    assert_eq!(figure(&desk.api, "config_break_glass_age_seconds").await, "0");
+    let rows =
+        desk.api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
     let loud =
         rows.iter().find(|row| row.act.as_deref().is_some_and(|act| act.contains("change.break_glass")));
     let loud = loud.expect("in the audit");
@@ -469,7 +447,7 @@ async fn explain_fails_for_unpublishable_change() {
     desk.publish("bob", two).await.expect("published");
     let explain = async |change: ChangeId| {
         let url = format!("/v1/orgs/main/changes/{change}/break-glass");
-        problem(desk.as_("ann").explain_act(&url, desk.test_server.id(), &ActRequest::default()).await)
+        problem(desk.as_("ann").explain_act(&url, desk.api.id(), &ActRequest::default()).await)
     };
     assert_eq!(explain(one).await.code, Code::BaseMoved);
     assert_eq!(explain(two).await.code, Code::Conflict);
@@ -487,13 +465,12 @@ async fn audit_records_change_and_namespace_without_values() {
     let request = DraftRequest { title: "wrong".into(), edits: vec![set("db/user", secret), wrong] };
     let at = path("shop/prod");
     let refused =
-        problem(desk.as_("cid").write(routes::DRAFT, &[&org(), &at], desk.test_server.id(), &request).await);
+        problem(desk.as_("cid").write(routes::DRAFT, &[&org(), &at], desk.api.id(), &request).await);
     assert_eq!(refused.code, Code::InvalidValue, "{refused:?}");
     assert_eq!(problem(desk.publish("bob", change).await).code, Code::ApprovalsMissing);
     desk.approve("bob", change).await.expect("approved");
     desk.publish("bob", change).await.expect("published");
-    let page =
-        desk.test_server.bare("GET", routes::AUDIT.path()).bearer_auth(crate::http_api::test_server::OWNER);
+    let page = desk.api.bare("GET", routes::AUDIT.path()).bearer_auth(crate::http_api::test_server::OWNER);
     let text = page.send().await.expect("an answer").text().await.expect("text");
     assert!(!text.contains(secret), "{text}");
     let page: holdfast_api::AuditPage = serde_json::from_str(&text).expect("a page");

@@ -29,14 +29,14 @@ fn why<'s>(steps: &'s [(String, Option<String>)], step: &str) -> Option<&'s str>
     steps.iter().find(|(name, _)| name == step).expect("it is open").1.as_deref()
 }
 
-async fn written(test_server: &TestServer, at: &str, value: &str) {
-    edited(test_server, "shop", set(at, value)).await;
+async fn written(api: &TestServer, at: &str, value: &str) {
+    edited(api, "shop", set(at, value)).await;
 }
 
-async fn edited(test_server: &TestServer, namespace: &str, edit: EditBody) {
+async fn edited(api: &TestServer, namespace: &str, edit: EditBody) {
     let request = WriteRequest { edits: vec![edit], note: "a <b>test</b>".into(), only_if: Vec::new() };
     let of: PathParams<'_> = &[&org(), &path(namespace)];
-    test_server.owner().write(routes::VALUES_WRITE, of, test_server.id(), &request).await.expect("written");
+    api.owner().write(routes::VALUES_WRITE, of, api.id(), &request).await.expect("written");
 }
 
 #[tokio::test]
@@ -49,10 +49,7 @@ async fn change_lists_available_actions_and_callers_blockers() {
     assert!(why(&looks, "submit").expect("it only reads").contains("viewer"), "{looks:?}");
     assert!(why(&looks, "withdraw").is_some(), "{looks:?}");
 
-    desk.as_("ann")
-        .order(routes::CHANGE_SUBMIT, &[&org(), &change], desk.test_server.id())
-        .await
-        .expect("submitted");
+    desk.as_("ann").order(routes::CHANGE_SUBMIT, &[&org(), &change], desk.api.id()).await.expect("submitted");
     let own = steps(&desk, "ann", change).await;
     assert_eq!(names(&own), ["approve", "reject", "publish", "schedule", "withdraw"]);
     assert!(why(&own, "approve").expect("four eyes").contains("authors cannot approve their own changes"));
@@ -77,8 +74,8 @@ async fn change_lists_available_actions_and_callers_blockers() {
 #[tokio::test]
 async fn listed_value_names_namespace_it_shadows() {
     let desk = Desk::new().await;
-    written(&desk.test_server, "pool", "5").await;
-    written(&desk.test_server, "level", "info").await;
+    written(&desk.api, "pool", "5").await;
+    written(&desk.api, "level", "info").await;
     let change = desk.submitted("ann", vec![set("pool", "20")]).await;
     desk.approve("bob", change).await.expect("approved");
     desk.publish("bob", change).await.expect("published");
@@ -86,7 +83,7 @@ async fn listed_value_names_namespace_it_shadows() {
     let rows = desk.as_("vic").values(of, &ValuesQuery::default()).await.expect("values");
     let actual: Vec<_> = rows.iter().map(|row| (row.key.as_str(), row.from.as_str(), &row.shadows)).collect();
     assert_eq!(actual, [("level", "shop", &None), ("pool", "shop/prod", &Some(path("shop")))]);
-    let visitor = Visitor::new(&desk.test_server, "hf_vic").await;
+    let visitor = Visitor::new(&desk.api, "hf_vic").await;
     let page = visitor.page("/config/shop%2Fprod").await;
     assert!(page.contains("this namespace, overrides <a href=\"/config/shop\">shop</a>"), "{page}");
     assert!(!page.contains("/do/"), "a viewer changes nothing");
@@ -102,9 +99,9 @@ async fn value_deleted_by_ancestor_is_not_reported_as_shadowed() {
     for at in ["shop/dev", "shop/dev/one"] {
         desk.namespace(at, Settings::default()).await;
     }
-    written(&desk.test_server, "level", "info").await;
-    edited(&desk.test_server, "shop/dev", EditBody { put: PutBody::Delete, ..set("level", "") }).await;
-    edited(&desk.test_server, "shop/dev/one", set("level", "debug")).await;
+    written(&desk.api, "level", "info").await;
+    edited(&desk.api, "shop/dev", EditBody { put: PutBody::Delete, ..set("level", "") }).await;
+    edited(&desk.api, "shop/dev/one", set("level", "debug")).await;
     let of: PathParams<'_> = &[&org(), &path("shop/dev/one")];
     let rows = desk.as_("vic").values(of, &ValuesQuery::default()).await.expect("values");
     assert_eq!(rows.len(), 1);
@@ -114,8 +111,7 @@ async fn value_deleted_by_ancestor_is_not_reported_as_shadowed() {
 #[tokio::test]
 async fn change_is_drafted_reviewed_and_published_via_forms() {
     let desk = Desk::new().await;
-    let (ann, bob) =
-        (Visitor::new(&desk.test_server, "hf_ann").await, Visitor::new(&desk.test_server, "hf_bob").await);
+    let (ann, bob) = (Visitor::new(&desk.api, "hf_ann").await, Visitor::new(&desk.api, "hf_bob").await);
     let at = "/config/shop%2Fprod";
     assert!(!ann.page(at).await.contains("/do/write-value"), "values are reviewed here");
     let fields = [("namespace", "shop/prod"), ("key", "pool"), ("kind", "number"), ("value", "20")];
@@ -183,7 +179,7 @@ async fn shows_approvals_voided_by_another_release() {
         desk.approve("bob", change).await.expect("approved");
     }
     desk.publish("bob", first).await.expect("published");
-    let page = Visitor::new(&desk.test_server, "hf_ann").await.page(&format!("/changes/{second}")).await;
+    let page = Visitor::new(&desk.api, "hf_ann").await.page(&format!("/changes/{second}")).await;
     for expected in [
         "release 1 moved a: approvals are void",
         "<dt>Approved by</dt><dd>none</dd>",
@@ -198,11 +194,11 @@ async fn shows_approvals_voided_by_another_release() {
 #[tokio::test]
 async fn form_does_not_overwrite_concurrent_write() {
     let desk = Desk::new().await;
-    written(&desk.test_server, "motd", "first").await;
-    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    written(&desk.api, "motd", "first").await;
+    let ann = Visitor::new(&desk.api, "hf_ann").await;
     let at = "/config/shop/values/motd";
     let version = hidden(&ann.page(at).await, "write-value", "version");
-    written(&desk.test_server, "motd", "second").await;
+    written(&desk.api, "motd", "second").await;
     let fields =
         [("namespace", "shop"), ("key", "motd"), ("kind", "string"), ("value", "third"), ("note", "why")];
     let stale = [&fields[..], &[("version", version.as_str())]].concat();
@@ -218,8 +214,8 @@ async fn form_does_not_overwrite_concurrent_write() {
 #[tokio::test]
 async fn form_never_clears_value_too_long_to_edit() {
     let desk = Desk::new().await;
-    written(&desk.test_server, "rules", &"x".repeat(20 << 10)).await;
-    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    written(&desk.api, "rules", &"x".repeat(20 << 10)).await;
+    let ann = Visitor::new(&desk.api, "hf_ann").await;
     let at = "/config/shop/values/rules";
     let page = ann.page(at).await;
     assert!(page.contains("holdfast config set shop --from-file rules=FILE"), "{page}");
@@ -235,7 +231,7 @@ async fn form_never_clears_value_too_long_to_edit() {
 #[tokio::test]
 async fn form_accepts_large_value() {
     let desk = Desk::new().await;
-    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    let ann = Visitor::new(&desk.api, "hf_ann").await;
     let (at, typed) = ("/config/shop", "é\r\n".repeat(300 << 10));
     let fields = [("namespace", "shop"), ("key", "rules"), ("kind", "text"), ("value", typed.as_str())];
     let (status, text) = ann.send(at, "write-value", &[&fields[..], &[("note", "why")]].concat()).await;
@@ -247,13 +243,13 @@ async fn form_accepts_large_value() {
 #[tokio::test]
 async fn rejected_form_is_redisplayed_with_input() {
     let desk = Desk::new().await;
-    written(&desk.test_server, "motd", "first").await;
-    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    written(&desk.api, "motd", "first").await;
+    let ann = Visitor::new(&desk.api, "hf_ann").await;
     let at = "/config/shop/values/motd";
     let page = ann.page(at).await;
     let [from, version] = ["from_page", "version"].map(|name| hidden(&page, "write-value", name));
     assert_eq!(from, at);
-    written(&desk.test_server, "motd", "second").await;
+    written(&desk.api, "motd", "second").await;
     let place =
         [("namespace", "shop"), ("key", "motd"), ("from_page", at), ("becomes", "set"), ("note", "why")];
     let typed = [("kind", "text"), ("value", "third\r\n<b>"), ("version", version.as_str())];
@@ -283,9 +279,9 @@ async fn rejected_form_is_redisplayed_with_input() {
 #[tokio::test]
 async fn release_is_advanced_and_rolled_back_from_its_page() {
     let desk = Desk::new().await;
-    let (test_server, shop) = (&desk.test_server, path("shop"));
-    written(test_server, "pool", "5").await;
-    let ann = Visitor::new(test_server, "hf_ann").await;
+    let (api, shop) = (&desk.api, path("shop"));
+    written(api, "pool", "5").await;
+    let ann = Visitor::new(api, "hf_ann").await;
     let at = "/config/shop/rollout";
     assert!(ann.page(at).await.contains("No rollout in progress"));
     let stages = "canary;50%;100%".parse().expect("stages");
@@ -296,11 +292,8 @@ async fn release_is_advanced_and_rolled_back_from_its_page() {
         only_if: Vec::new(),
     };
     let of: PathParams<'_> = &[&org(), &shop];
-    let receipt = desk
-        .as_("ann")
-        .write(routes::CONFIG_ROLLOUT_WRITE, of, test_server.id(), &request)
-        .await
-        .expect("begun");
+    let receipt =
+        desk.as_("ann").write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &request).await.expect("begun");
     let word = ClientWord {
         client: "canary".parse().expect("an id"),
         event: receipt.event,
@@ -330,10 +323,10 @@ async fn release_is_advanced_and_rolled_back_from_its_page() {
 async fn config_pages_are_small_and_escape_markup() {
     let desk = Desk::new().await;
     for nth in 0..120 {
-        written(&desk.test_server, &format!("key/{nth}"), "<script>alert(1)</script>").await;
+        written(&desk.api, &format!("key/{nth}"), "<script>alert(1)</script>").await;
     }
     let change = desk.submitted("ann", vec![set("a", "<script>")]).await;
-    let ann = Visitor::new(&desk.test_server, "hf_ann").await;
+    let ann = Visitor::new(&desk.api, "hf_ann").await;
     let pages = [
         "/config",
         "/config?search=script",

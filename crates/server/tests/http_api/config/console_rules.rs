@@ -9,7 +9,7 @@ use reqwest::StatusCode;
 #[tokio::test]
 async fn rules_form_saves_without_overwriting_concurrent_update() {
     let desk = Desk::new().await;
-    let (ann, at) = (Visitor::new(&desk.test_server, "hf_ann").await, "/config/shop%2Fprod/rules");
+    let (ann, at) = (Visitor::new(&desk.api, "hf_ann").await, "/config/shop%2Fprod/rules");
     let page = ann.page(at).await;
     assert!(page.contains("Approvals of a change</th><td>1</td><td>this namespace"), "{page}");
     let place = [("namespace", "shop/prod"), ("from_page", at), ("direct", "no"), ("people", "bob")];
@@ -27,7 +27,7 @@ async fn rules_form_saves_without_overwriting_concurrent_update() {
     let (status, text) = ann.send(at, "set-rules", &fields).await;
     assert_eq!(status, StatusCode::PRECONDITION_FAILED, "{text}");
     assert!(text.contains("shop/prod has changed"), "{text}");
-    let looks = Visitor::new(&desk.test_server, "hf_vic").await.page(at).await;
+    let looks = Visitor::new(&desk.api, "hf_vic").await.page(at).await;
     assert!(looks.contains("Approvals of a change</th><td>2</td>") && !looks.contains("/do/"), "{looks}");
 }
 
@@ -57,7 +57,7 @@ fn fields(page: &str, approvals: &str, four_eyes: &str) -> Vec<(String, String)>
 #[tokio::test]
 async fn resubmitted_form_does_not_revert_concurrent_update() {
     let desk = Desk::new().await;
-    let (ann, at) = (Visitor::new(&desk.test_server, "hf_ann").await, "/config/shop%2Fprod/rules");
+    let (ann, at) = (Visitor::new(&desk.api, "hf_ann").await, "/config/shop%2Fprod/rules");
     let send = async |fields: Vec<(String, String)>| {
         let pairs: Vec<_> = fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         ann.send(at, "set-rules", &pairs).await
@@ -82,13 +82,12 @@ async fn resubmitted_form_does_not_revert_concurrent_update() {
 async fn schema_form_previews_violations_and_redisplays_invalid() {
     let desk = Desk::new().await;
     let request = WriteRequest { edits: vec![set("port", "http")], note: String::new(), only_if: Vec::new() };
-    let test_server = &desk.test_server;
-    test_server
-        .owner()
-        .write(routes::VALUES_WRITE, &[&org(), &path("shop")], test_server.id(), &request)
+    let api = &desk.api;
+    api.owner()
+        .write(routes::VALUES_WRITE, &[&org(), &path("shop")], api.id(), &request)
         .await
         .expect("written");
-    let (ann, at) = (Visitor::new(test_server, "hf_ann").await, "/config/shop/rules");
+    let (ann, at) = (Visitor::new(api, "hf_ann").await, "/config/shop/rules");
     let place = [("namespace", "shop"), ("from_page", at)];
     for (schema, why) in [("{ \"type\": }", "is not JSON"), ("{ \"type\": 7 }", "the schema is not valid")] {
         let (status, text) = ann.send(at, "set-schema", &[&place[..], &[("schema", schema)]].concat()).await;

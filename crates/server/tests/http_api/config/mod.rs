@@ -43,11 +43,11 @@ pub fn set(at: &str, value: Json) -> EditBody {
 }
 
 /// A request to a path below `/v1/orgs/main/config`.
-pub fn call(test_server: &TestServer, method: &str, path: &str) -> RequestBuilder {
-    let request = test_server.bare(method, &format!("/v1/orgs/main/config{path}")).bearer_auth(OWNER);
+pub fn call(api: &TestServer, method: &str, path: &str) -> RequestBuilder {
+    let request = api.bare(method, &format!("/v1/orgs/main/config{path}")).bearer_auth(OWNER);
     match method {
         "GET" | "HEAD" => request,
-        _ => request.header(routes::IDEMPOTENCY_KEY, test_server.id().to_string()),
+        _ => request.header(routes::IDEMPOTENCY_KEY, api.id().to_string()),
     }
 }
 
@@ -63,31 +63,23 @@ pub async fn text(request: RequestBuilder) -> String {
     good(request).await.text().await.expect("text")
 }
 
-pub async fn make(test_server: &TestServer, at: &str, settings: NamespaceSettings) -> Receipt {
+pub async fn make(api: &TestServer, at: &str, settings: NamespaceSettings) -> Receipt {
     let request = NamespaceRequest { path: path(at), inherits: None, description: String::new(), settings };
-    test_server
-        .owner()
-        .write(routes::NAMESPACE_CREATE, &[&main_org()], test_server.id(), &request)
+    api.owner()
+        .write(routes::NAMESPACE_CREATE, &[&main_org()], api.id(), &request)
         .await
         .expect("a namespace")
 }
 
-pub async fn write(test_server: &TestServer, at: &str, edits: Vec<EditBody>) -> Result<Receipt, ClientError> {
+pub async fn write(api: &TestServer, at: &str, edits: Vec<EditBody>) -> Result<Receipt, ClientError> {
     let request = WriteRequest { edits, note: "a test".into(), only_if: Vec::new() };
-    test_server
-        .owner()
-        .write(routes::VALUES_WRITE, &[&main_org(), &path(at)], test_server.id(), &request)
-        .await
+    api.owner().write(routes::VALUES_WRITE, &[&main_org(), &path(at)], api.id(), &request).await
 }
 
 /// The secret of a token with a role.
-pub async fn token(test_server: &TestServer, role: TokenRole) -> String {
+pub async fn token(api: &TestServer, role: TokenRole) -> String {
     let expires_in = DurationMs::from_secs(3600);
     let request = TokenRequest { name: name(role.as_str()), role, org: None, expires_in, scopes: None };
-    let made = test_server
-        .owner()
-        .write(routes::TOKEN_CREATE, &[], test_server.id(), &request)
-        .await
-        .expect("a token");
+    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("a token");
     made.result.secret.expect("a secret")
 }

@@ -15,14 +15,13 @@ fn settings() -> NamespaceSettings {
 
 #[tokio::test]
 async fn namespace_reports_contents_and_effective_settings() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     let reviewers = ReviewersBody { roles: vec![TokenRole::Owner], people: Vec::new() };
     let own = NamespaceSettings { approvals: Some(1), reviewers: Some(reviewers.clone()), ..settings() };
-    let made = make(&test_server, "shop", own.clone()).await;
-    make(&test_server, "shop/prod", NamespaceSettings { entries: Some(5), direct: Some(true), ..settings() })
-        .await;
-    write(&test_server, "shop/prod", vec![set("a", json!("1")), set("b", json!(2))]).await.expect("written");
-    let owner = test_server.owner();
+    let made = make(&api, "shop", own.clone()).await;
+    make(&api, "shop/prod", NamespaceSettings { entries: Some(5), direct: Some(true), ..settings() }).await;
+    write(&api, "shop/prod", vec![set("a", json!("1")), set("b", json!(2))]).await.expect("written");
+    let owner = api.owner();
     let shop = owner.read(routes::NAMESPACE, &[&main_org(), &path("shop")]).await.expect("a namespace");
     assert_eq!(
         (Some(shop.id), &shop.settings, shop.effective.direct),
@@ -35,16 +34,16 @@ async fn namespace_reports_contents_and_effective_settings() {
     let all = owner.rows(routes::NAMESPACES, &[&main_org()]).await.expect("namespaces");
     assert_eq!(all.iter().map(|row| row.path.to_string()).collect::<Vec<_>>(), ["shop", "shop/prod"]);
     let first: holdfast_api::Page<holdfast_api::NamespaceRow> =
-        serde_json::from_str(&text(call(&test_server, "GET", "?limit=1")).await).expect("a page");
+        serde_json::from_str(&text(call(&api, "GET", "?limit=1")).await).expect("a page");
     assert_eq!((first.rows.len(), first.next.as_deref()), (1, Some("shop")));
 }
 
 #[tokio::test]
 async fn rejects_invalid_namespace_requests_with_reason() {
-    let test_server = TestServer::start().await;
-    make(&test_server, "shop", settings()).await;
-    make(&test_server, "shop/prod", settings()).await;
-    let owner = test_server.owner();
+    let api = TestServer::start().await;
+    make(&api, "shop", settings()).await;
+    make(&api, "shop/prod", settings()).await;
+    let owner = api.owner();
     let create = |at: &str, inherits: Option<&str>, settings| NamespaceRequest {
         path: path(at),
         inherits: inherits.map(path),
@@ -68,29 +67,28 @@ async fn rejects_invalid_namespace_requests_with_reason() {
         ),
     ] {
         let refused =
-            refusal(owner.write(routes::NAMESPACE_CREATE, &[&main_org()], test_server.id(), &request).await);
+            refusal(owner.write(routes::NAMESPACE_CREATE, &[&main_org()], api.id(), &request).await);
         assert_eq!(refused.code, code, "{refused:?}");
         assert!(refused.detail.contains(expected), "{refused:?}");
     }
     let circle = NamespaceChange { inherits: Some(path("shop/prod")), ..NamespaceChange::default() };
-    let refused = refusal(
-        owner.write(routes::NAMESPACE_SET, &[&main_org(), &path("shop")], test_server.id(), &circle).await,
-    );
+    let refused =
+        refusal(owner.write(routes::NAMESPACE_SET, &[&main_org(), &path("shop")], api.id(), &circle).await);
     assert_eq!(refused.code, Code::InheritanceCycle);
     assert!(refused.detail.contains("shop → shop/prod → shop"), "{refused:?}");
 }
 
 #[tokio::test]
 async fn inheritance_can_be_reset_to_path_parent_or_none() {
-    let test_server = TestServer::start().await;
+    let api = TestServer::start().await;
     for at in ["base", "shop", "shop/prod"] {
-        make(&test_server, at, settings()).await;
+        make(&api, at, settings()).await;
     }
-    let (owner, org) = (test_server.owner(), main_org());
+    let (owner, org) = (api.owner(), main_org());
     for (at, front) in [(path("shop"), None), (path("shop/prod"), Some(path("shop")))] {
         let from = async |inherits, inherit| {
             let change = NamespaceChange { inherits, inherit, ..NamespaceChange::default() };
-            owner.write(routes::NAMESPACE_SET, &[&org, &at], test_server.id(), &change).await.expect("set");
+            owner.write(routes::NAMESPACE_SET, &[&org, &at], api.id(), &change).await.expect("set");
             owner.read(routes::NAMESPACE, &[&org, &at]).await.expect("a namespace").inherits
         };
         assert_eq!(from(Some(path("base")), Vec::new()).await, Some(path("base")));
@@ -100,10 +98,10 @@ async fn inheritance_can_be_reset_to_path_parent_or_none() {
 
 #[tokio::test]
 async fn disjoint_updates_both_apply_and_stale_update_conflicts() {
-    let test_server = TestServer::start().await;
-    make(&test_server, "shop", NamespaceSettings { entries: Some(9), ..settings() }).await;
-    let seen = super::good(call(&test_server, "GET", "/shop")).await.headers()["etag"].clone();
-    let (owner, shop) = (test_server.owner(), path("shop"));
+    let api = TestServer::start().await;
+    make(&api, "shop", NamespaceSettings { entries: Some(9), ..settings() }).await;
+    let seen = super::good(call(&api, "GET", "/shop")).await.headers()["etag"].clone();
+    let (owner, shop) = (api.owner(), path("shop"));
     let change = |settings| NamespaceChange { settings, ..NamespaceChange::default() };
     let (org, one, two) = (
         main_org(),
@@ -112,20 +110,18 @@ async fn disjoint_updates_both_apply_and_stale_update_conflicts() {
     );
     let of: PathParams<'_> = &[&org, &shop];
     let both = futures_util::future::join(
-        owner.write(routes::NAMESPACE_SET, of, test_server.id(), &one),
-        owner.write(routes::NAMESPACE_SET, of, test_server.id(), &two),
+        owner.write(routes::NAMESPACE_SET, of, api.id(), &one),
+        owner.write(routes::NAMESPACE_SET, of, api.id(), &two),
     );
     assert!(matches!(both.await, (Ok(_), Ok(_))));
     let row = owner.read(routes::NAMESPACE, &[&org, &shop]).await.expect("a namespace");
     let all = NamespaceSettings { approvals: Some(2), four_eyes: Some(true), entries: Some(9), ..settings() };
     assert_eq!(row.settings, all);
-    let late =
-        call(&test_server, "POST", "/shop").header("if-match", seen).json(&json!({ "description": "x" }));
+    let late = call(&api, "POST", "/shop").header("if-match", seen).json(&json!({ "description": "x" }));
     let (status, late) = problem(late).await;
     assert_eq!((status, late.code), (412, Code::PreconditionFailed), "{late:?}");
     let back = NamespaceChange { inherit: vec![SettingName::Approvals], ..NamespaceChange::default() };
-    let receipt =
-        owner.write(routes::NAMESPACE_SET, &[&org, &shop], test_server.id(), &back).await.expect("set");
+    let receipt = owner.write(routes::NAMESPACE_SET, &[&org, &shop], api.id(), &back).await.expect("set");
     assert_eq!(receipt.events[0].kind, "namespace.set");
     let row = owner.read(routes::NAMESPACE, &[&org, &shop]).await.expect("a namespace");
     assert_eq!((row.settings.approvals, row.effective.approvals), (None, Some(0)));
@@ -133,14 +129,14 @@ async fn disjoint_updates_both_apply_and_stale_update_conflicts() {
 
 #[tokio::test]
 async fn concurrent_rule_updates_have_one_winner() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    make(&test_server, "shop", settings()).await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    make(&api, "shop", settings()).await;
     let mut bodies: Vec<_> =
         (1..=8).map(|nth| ("/shop/stages", json!({ "stages": format!("{nth}%:10m") }))).collect();
     bodies.extend((1..=8).map(|nth| ("/shop/schema", json!({ "schema": { "title": nth.to_string() } }))));
-    let seen = super::good(call(&test_server, "GET", "/shop")).await.headers()["etag"].clone();
+    let seen = super::good(call(&api, "GET", "/shop")).await.headers()["etag"].clone();
     let sent = bodies.into_iter().map(|(at, body)| {
-        let request = call(&test_server, "POST", at).header("if-match", seen.clone()).json(&body);
+        let request = call(&api, "POST", at).header("if-match", seen.clone()).json(&body);
         async move { request.send().await.expect("an answer").status().as_u16() }
     });
     let mut statuses = futures_util::future::join_all(sent).await;
@@ -150,30 +146,30 @@ async fn concurrent_rule_updates_have_one_winner() {
 
 #[tokio::test]
 async fn deleting_namespace_needs_confirmation_unless_empty() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
     for at in ["shop", "shop/prod"] {
-        make(&test_server, at, settings()).await;
+        make(&api, at, settings()).await;
     }
-    write(&test_server, "shop/prod", vec![set("a", json!("1"))]).await.expect("written");
-    let owner = test_server.owner();
+    write(&api, "shop/prod", vec![set("a", json!("1"))]).await.expect("written");
+    let owner = api.owner();
     let [shop, prod] = ["shop", "shop%2Fprod"].map(|at| format!("/v1/orgs/main/config/{at}/delete"));
     let body = ActRequest::default();
-    let held = refusal(owner.explain_act(&shop, test_server.id(), &body).await);
+    let held = refusal(owner.explain_act(&shop, api.id(), &body).await);
     assert_eq!((held.code, &*held.detail), (Code::Conflict, "shop/prod would be left without shop"));
     assert_eq!(held.hint.as_deref(), Some("holdfast config namespaces delete shop/prod"));
-    let bare = refusal(owner.run_act::<ActDone>(&prod, test_server.id(), None, &body).await);
+    let bare = refusal(owner.run_act::<ActDone>(&prod, api.id(), None, &body).await);
     assert_eq!(bare.code, Code::ConfirmationRequired);
-    let explained = owner.explain_act(&prod, test_server.id(), &body).await.expect("explained");
+    let explained = owner.explain_act(&prod, api.id(), &body).await.expect("explained");
     assert_eq!(explained.act, "namespaces delete shop/prod");
-    write(&test_server, "shop/prod", vec![set("a", json!("2"))]).await.expect("written");
+    write(&api, "shop/prod", vec![set("a", json!("2"))]).await.expect("written");
     let by = ConfirmedBy::Script;
-    let stale = owner.run_act::<ActDone>(&prod, test_server.id(), Some((&explained.token, by)), &body).await;
+    let stale = owner.run_act::<ActDone>(&prod, api.id(), Some((&explained.token, by)), &body).await;
     assert_eq!(refusal(stale).code, Code::ConfirmationStale);
-    let explained = owner.explain_act(&prod, test_server.id(), &body).await.expect("explained");
-    let done = owner.run_act::<ActDone>(&prod, test_server.id(), Some((&explained.token, by)), &body).await;
+    let explained = owner.explain_act(&prod, api.id(), &body).await.expect("explained");
+    let done = owner.run_act::<ActDone>(&prod, api.id(), Some((&explained.token, by)), &body).await;
     assert!(done.expect("deleted").event.is_some());
     owner
-        .run_act::<ActDone>(&shop, test_server.id(), None, &body)
+        .run_act::<ActDone>(&shop, api.id(), None, &body)
         .await
         .expect("it is empty and nothing rests on it");
     assert!(owner.rows(routes::NAMESPACES, &[&main_org()]).await.expect("namespaces").is_empty());
@@ -181,28 +177,27 @@ async fn deleting_namespace_needs_confirmation_unless_empty() {
 
 #[tokio::test]
 async fn breaking_schema_lists_violations_and_needs_confirmation() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    make(&test_server, "shop", settings()).await;
-    write(&test_server, "shop", vec![set("port", json!("http"))]).await.expect("written");
-    let (owner, at) = (test_server.owner(), "/v1/orgs/main/config/shop/schema");
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    make(&api, "shop", settings()).await;
+    write(&api, "shop", vec![set("port", json!("http"))]).await.expect("written");
+    let (owner, at) = (api.owner(), "/v1/orgs/main/config/shop/schema");
     let ask = |schema| SchemaRequest { schema, reason: String::new(), acknowledge: Vec::new() };
-    let none =
-        refusal(owner.run_act::<ActDone>(at, test_server.id(), None, &ask(json!({ "type": 7 }))).await);
+    let none = refusal(owner.run_act::<ActDone>(at, api.id(), None, &ask(json!({ "type": 7 }))).await);
     assert_eq!((none.code, none.path.as_deref()), (Code::InvalidSchema, Some("#/type")), "{none:?}");
     let ports = ask(json!({ "properties": { "port": { "type": "integer" } } }));
-    let breaks = refusal(owner.run_act::<ActDone>(at, test_server.id(), None, &ports).await);
+    let breaks = refusal(owner.run_act::<ActDone>(at, api.id(), None, &ports).await);
     assert_eq!(breaks.code, Code::SchemaViolated);
     assert!(breaks.detail.contains("shop port: "), "{breaks:?}");
-    let explained = owner.explain_act(at, test_server.id(), &ports).await.expect("explained");
+    let explained = owner.explain_act(at, api.id(), &ports).await.expect("explained");
     assert!(explained.will.iter().any(|line| line.contains("shop port breaks it")), "{explained:?}");
     let by = ConfirmedBy::Script;
-    owner.run_act::<ActDone>(at, test_server.id(), Some((&explained.token, by)), &ports).await.expect("set");
+    owner.run_act::<ActDone>(at, api.id(), Some((&explained.token, by)), &ports).await.expect("set");
     let held = owner.read(routes::NAMESPACE_SCHEMA, &[&main_org(), &path("shop")]).await.expect("a schema");
     assert_eq!((held.of, held.schema), (Some(path("shop")), ports.schema));
-    let forbidden = refusal(write(&test_server, "shop", vec![set("port", json!("https"))]).await);
+    let forbidden = refusal(write(&api, "shop", vec![set("port", json!("https"))]).await);
     assert_eq!(forbidden.code, Code::SchemaViolated);
-    write(&test_server, "shop", vec![set("port", json!(80))]).await.expect("a port");
-    owner.run_act::<ActDone>(at, test_server.id(), None, &ask(json!(null))).await.expect("taken away");
+    write(&api, "shop", vec![set("port", json!(80))]).await.expect("a port");
+    owner.run_act::<ActDone>(at, api.id(), None, &ask(json!(null))).await.expect("taken away");
     assert_eq!(
         owner.read(routes::NAMESPACE_SCHEMA, &[&main_org(), &path("shop")]).await.expect("none").of,
         None
@@ -211,28 +206,26 @@ async fn breaking_schema_lists_violations_and_needs_confirmation() {
 
 #[tokio::test]
 async fn write_waits_for_descendant_schemas_to_load() {
-    let test_server = TestServer::audited(&SimDisk::new(1)).await;
-    make(&test_server, "shop", settings()).await;
+    let api = TestServer::audited(&SimDisk::new(1)).await;
+    make(&api, "shop", settings()).await;
     let schema = json!({ "description": "x".repeat(holdfast_domain::CONFIG_SCHEMA_BYTES - 100) });
     let long = SchemaRequest { schema, reason: String::new(), acknowledge: Vec::new() };
     // One more than are read for one command.
     for nth in 0..=holdfast_domain::CONFIG_SCHEMA_COMPILE_BYTES / holdfast_domain::CONFIG_SCHEMA_BYTES as u64
     {
-        make(&test_server, &format!("shop/{nth}"), settings()).await;
+        make(&api, &format!("shop/{nth}"), settings()).await;
         let at = format!("/v1/orgs/main/config/shop%2F{nth}/schema");
-        test_server.owner().run_act::<ActDone>(&at, test_server.id(), None, &long).await.expect("set");
+        api.owner().run_act::<ActDone>(&at, api.id(), None, &long).await.expect("set");
     }
-    write(&test_server, "shop", vec![set("a", json!("1"))])
-        .await
-        .expect("it is not for whoever writes to ask again");
+    write(&api, "shop", vec![set("a", json!("1"))]).await.expect("it is not for whoever writes to ask again");
 }
 
 #[tokio::test]
 async fn enforces_permissions_and_org_isolation() {
-    let test_server = TestServer::start().await;
-    make(&test_server, "shop", settings()).await;
-    write(&test_server, "shop", vec![set("a", json!("1"))]).await.expect("written");
-    let developer = test_server.client(&token(&test_server, TokenRole::Developer).await);
+    let api = TestServer::start().await;
+    make(&api, "shop", settings()).await;
+    write(&api, "shop", vec![set("a", json!("1"))]).await.expect("written");
+    let developer = api.client(&token(&api, TokenRole::Developer).await);
     let edits = holdfast_api::WriteRequest {
         edits: vec![set("a", json!("2"))],
         note: String::new(),
@@ -240,16 +233,15 @@ async fn enforces_permissions_and_org_isolation() {
     };
     let (org, shop) = (main_org(), path("shop"));
     developer
-        .write(routes::VALUES_WRITE, &[&org, &shop], test_server.id(), &edits)
+        .write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &edits)
         .await
         .expect("a developer writes values");
     let change = NamespaceChange { description: Some("x".into()), ..NamespaceChange::default() };
-    let refused =
-        refusal(developer.write(routes::NAMESPACE_SET, &[&org, &shop], test_server.id(), &change).await);
+    let refused = refusal(developer.write(routes::NAMESPACE_SET, &[&org, &shop], api.id(), &change).await);
     assert_eq!(refused.code, Code::Forbidden);
-    let viewer = test_server.client(VIEWER);
+    let viewer = api.client(VIEWER);
     assert_eq!(
-        refusal(viewer.write(routes::VALUES_WRITE, &[&org, &shop], test_server.id(), &edits).await).code,
+        refusal(viewer.write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &edits).await).code,
         Code::Forbidden
     );
     let seen = viewer
@@ -257,7 +249,7 @@ async fn enforces_permissions_and_org_isolation() {
         .await
         .expect("a value");
     assert_eq!(seen.value, json!("2"));
-    let foreign = test_server.client(FOREIGN);
+    let foreign = api.client(FOREIGN);
     let none = refusal(
         foreign
             .read_with(routes::VALUE, &[&org, &shop, &key("a")], &holdfast_api::ValueQuery::default())
@@ -272,16 +264,12 @@ async fn enforces_permissions_and_org_isolation() {
 #[tokio::test]
 async fn only_listed_writers_can_write_namespace_and_descendants() {
     let desk = Desk::new().await;
-    let (test_server, org, shop, prod) = (&desk.test_server, main_org(), path("shop"), path("shop/prod"));
+    let (api, org, shop, prod) = (&desk.api, main_org(), path("shop"), path("shop/prod"));
     let people = vec!["ann".parse().expect("a name")];
     let writers = Some(ReviewersBody { roles: vec![TokenRole::Owner], people });
     let say = async |settings, inherit| {
         let change = NamespaceChange { settings, inherit, ..NamespaceChange::default() };
-        test_server
-            .owner()
-            .write(routes::NAMESPACE_SET, &[&org, &shop], test_server.id(), &change)
-            .await
-            .expect("set")
+        api.owner().write(routes::NAMESPACE_SET, &[&org, &shop], api.id(), &change).await.expect("set")
     };
     let own = NamespaceSettings { entries: Some(7), writers: writers.clone(), ..settings() };
     let receipt = say(own, Vec::new()).await;
@@ -296,7 +284,7 @@ async fn only_listed_writers_can_write_namespace_and_descendants() {
         only_if: Vec::new(),
     };
     let refused =
-        refusal(desk.as_("cid").write(routes::VALUES_WRITE, &[&org, &shop], test_server.id(), &edits).await);
+        refusal(desk.as_("cid").write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &edits).await);
     assert_eq!(refused.code, Code::NotAWriter);
     assert!(
         refused.detail.ends_with("only writers of shop may write values: the role owner, ann"),
@@ -304,16 +292,15 @@ async fn only_listed_writers_can_write_namespace_and_descendants() {
     );
     assert!(refused.hint.is_some(), "{refused:?}");
     desk.as_("ann")
-        .write(routes::VALUES_WRITE, &[&org, &shop], test_server.id(), &edits)
+        .write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &edits)
         .await
         .expect("ann is named");
     let draft = holdfast_api::DraftRequest { title: "mine".into(), edits: vec![set("a", json!("2"))] };
-    let refused =
-        refusal(desk.as_("cid").write(routes::DRAFT, &[&org, &prod], test_server.id(), &draft).await);
+    let refused = refusal(desk.as_("cid").write(routes::DRAFT, &[&org, &prod], api.id(), &draft).await);
     assert_eq!(refused.code, Code::NotAWriter, "{refused:?}");
     say(settings(), vec![SettingName::Writers]).await;
     desk.as_("cid")
-        .write(routes::DRAFT, &[&org, &prod], test_server.id(), &draft)
+        .write(routes::DRAFT, &[&org, &prod], api.id(), &draft)
         .await
         .expect("a developer, as before");
 }

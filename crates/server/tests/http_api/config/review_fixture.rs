@@ -43,13 +43,13 @@ pub fn problem<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> Problem {
 
 /// A server with members: ann and bob are operators, cid is a developer, vic only looks.
 pub struct Desk {
-    pub test_server: TestServer,
+    pub api: TestServer,
     people: Vec<(&'static str, PersonId)>,
 }
 
 impl Desk {
-    pub async fn over(test_server: TestServer) -> Self {
-        let mut desk = Self { test_server, people: Vec::new() };
+    pub async fn over(api: TestServer) -> Self {
+        let mut desk = Self { api, people: Vec::new() };
         for (called, role) in [
             ("ann", Role::Operator),
             ("bob", Role::Operator),
@@ -63,7 +63,7 @@ impl Desk {
                 hash: "none".into(),
             }))
             .await;
-            let person = desk.test_server.core.state().person_names[&name(called)];
+            let person = desk.api.core.state().person_names[&name(called)];
             desk.people.push((called, person));
             desk.token(called, role, Holder::Person(person)).await;
         }
@@ -79,7 +79,7 @@ impl Desk {
     }
 
     pub async fn submit(&self, command: Command) {
-        let answer = self.test_server.core.submit(command, Actor::System, None).await;
+        let answer = self.api.core.submit(command, Actor::System, None).await;
         assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
     }
 
@@ -100,7 +100,7 @@ impl Desk {
     }
 
     pub fn as_(&self, called: &str) -> Client {
-        self.test_server.client(&format!("hf_{called}"))
+        self.api.client(&format!("hf_{called}"))
     }
 
     pub async fn namespace(&self, at: &str, settings: Settings) {
@@ -116,7 +116,7 @@ impl Desk {
     }
 
     pub async fn settings(&self, at: &str, settings: Settings) {
-        let state = self.test_server.core.state();
+        let state = self.api.core.state();
         let (namespace, _) = state.config.at(ORG, &path(at)).expect("a namespace");
         let change = NamespaceChange { settings: Some(Arc::new(settings)), ..NamespaceChange::default() };
         let set = ConfigCommand::SetNamespace { namespace, change };
@@ -129,7 +129,7 @@ impl Desk {
         let at = path("shop/prod");
         let receipt = self
             .as_(by)
-            .write(routes::DRAFT, &[&org(), &at], self.test_server.id(), &request)
+            .write(routes::DRAFT, &[&org(), &at], self.api.id(), &request)
             .await
             .expect("drafted");
         drafted(&receipt)
@@ -139,7 +139,7 @@ impl Desk {
     pub async fn submitted(&self, by: &str, edits: Vec<EditBody>) -> ChangeId {
         let change = self.draft(by, edits).await;
         self.as_(by)
-            .order(routes::CHANGE_SUBMIT, &[&org(), &change], self.test_server.id())
+            .order(routes::CHANGE_SUBMIT, &[&org(), &change], self.api.id())
             .await
             .expect("submitted");
         change
@@ -153,16 +153,16 @@ impl Desk {
 
     pub async fn approve(&self, by: &str, change: ChangeId) -> Result<Receipt, ClientError> {
         let seen = self.seen(change).await;
-        self.as_(by).write(routes::CHANGE_APPROVE, &[&org(), &change], self.test_server.id(), &seen).await
+        self.as_(by).write(routes::CHANGE_APPROVE, &[&org(), &change], self.api.id(), &seen).await
     }
 
     pub async fn publish(&self, by: &str, change: ChangeId) -> Result<Receipt, ClientError> {
-        self.as_(by).order(routes::CHANGE_PUBLISH, &[&org(), &change], self.test_server.id()).await
+        self.as_(by).order(routes::CHANGE_PUBLISH, &[&org(), &change], self.api.id()).await
     }
 
     /// The text of a value that holds in `shop/prod`.
     pub fn holds(&self, at: &str) -> Option<String> {
-        let state = self.test_server.core.state();
+        let state = self.api.core.state();
         let (namespace, _) = state.config.at(ORG, &path("shop/prod")).expect("a namespace");
         let (_, entry) = state.config.effective(namespace, &key(at))?;
         Some(String::from_utf8_lossy(entry.value()?.bytes.as_bytes()).into_owned())

@@ -14,31 +14,27 @@ use tokio::{
     net::{TcpListener, TcpStream, UnixListener},
 };
 
-async fn shop(test_server: &TestServer) {
-    make(test_server, "shop", NamespaceSettings::default()).await;
+async fn shop(api: &TestServer) {
+    make(api, "shop", NamespaceSettings::default()).await;
 }
 
 #[tokio::test]
 async fn multi_key_compare_and_set_is_atomic() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
-    let receipt =
-        write(&test_server, "shop", vec![set("a", json!("1")), set("b", json!(1))]).await.expect("written");
-    let namespace = test_server
-        .owner()
-        .read(routes::NAMESPACE, &[&main_org(), &path("shop")])
-        .await
-        .expect("a namespace");
+    let api = TestServer::start().await;
+    shop(&api).await;
+    let receipt = write(&api, "shop", vec![set("a", json!("1")), set("b", json!(1))]).await.expect("written");
+    let namespace =
+        api.owner().read(routes::NAMESPACE, &[&main_org(), &path("shop")]).await.expect("a namespace");
     assert_eq!(receipt.result.namespace, Some(namespace.id));
     assert_eq!((receipt.result.config_release, receipt.result.change), (Some(1), None));
     let expecting = |at, expect| EditBody { expect: Some(expect), ..set(at, json!("2")) };
-    let conflict = refusal(write(&test_server, "shop", vec![expecting("a", 1), expecting("b", 3)]).await);
+    let conflict = refusal(write(&api, "shop", vec![expecting("a", 1), expecting("b", 3)]).await);
     assert_eq!((conflict.code, conflict.outcome), (Code::VersionConflict, Outcome::NotExecuted));
     assert_eq!(conflict.detail, "b is version 1, not version 3");
     let query = ValuesQuery::default();
-    let rows = test_server.owner().values(&[&main_org(), &path("shop")], &query).await.expect("values");
+    let rows = api.owner().values(&[&main_org(), &path("shop")], &query).await.expect("values");
     assert_eq!(rows.iter().map(|row| row.version).collect::<Vec<_>>(), [1, 1], "nothing of it was written");
-    write(&test_server, "shop", vec![expecting("a", 1), expecting("b", 1)]).await.expect("both");
+    write(&api, "shop", vec![expecting("a", 1), expecting("b", 1)]).await.expect("both");
     let wrong = EditBody {
         key: key("a"),
         put: PutBody::Set(ValueBody {
@@ -49,37 +45,37 @@ async fn multi_key_compare_and_set_is_atomic() {
         }),
         expect: None,
     };
-    let wrong = refusal(write(&test_server, "shop", vec![set("b", json!("9")), wrong]).await);
+    let wrong = refusal(write(&api, "shop", vec![set("b", json!("9")), wrong]).await);
     assert_eq!((wrong.code, wrong.path.as_deref()), (Code::InvalidValue, Some("edits.a")), "{wrong:?}");
 }
 
 #[tokio::test]
 async fn single_value_round_trips_unchanged() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
+    let api = TestServer::start().await;
+    shop(&api).await;
     let at = "/shop/values/db%2Furl";
-    let put = call(&test_server, "PUT", at).header("content-type", "text/plain").body("postgres://db");
+    let put = call(&api, "PUT", at).header("content-type", "text/plain").body("postgres://db");
     let first = good(put).await.headers()["etag"].clone();
-    let row = test_server
+    let row = api
         .owner()
         .read_with(routes::VALUE, &[&main_org(), &path("shop"), &key("db/url")], &ValueQuery::default())
         .await;
     let row = row.expect("a value");
     assert_eq!((row.kind, row.value, row.version), (ValueKind::String, json!("postgres://db"), 1));
     assert_eq!(first, format!("\"{}\"", row.event));
-    let raw = good(call(&test_server, "GET", at).header("accept", "text/plain")).await;
+    let raw = good(call(&api, "GET", at).header("accept", "text/plain")).await;
     assert_eq!(raw.headers()["etag"], first);
     assert_eq!(raw.headers()["content-type"], "text/plain; charset=utf-8");
     assert_eq!(raw.text().await.expect("text"), "postgres://db");
-    let same = call(&test_server, "GET", at).header("if-none-match", &first).send().await.expect("an answer");
+    let same = call(&api, "GET", at).header("if-none-match", &first).send().await.expect("an answer");
     assert_eq!((same.status().as_u16(), &same.headers()["etag"]), (304, &first));
     assert!(same.bytes().await.expect("a body").is_empty());
-    let head = good(call(&test_server, "HEAD", at)).await;
+    let head = good(call(&api, "HEAD", at)).await;
     assert_eq!(head.headers()["etag"], first);
     // Only who looked at what is there writes.
     let json = json!({ "value": { "port": 1 }, "description": "where it is" });
     let put = |condition: &'static str, tag: &reqwest::header::HeaderValue| {
-        call(&test_server, "PUT", at).header(condition, tag).json(&json)
+        call(&api, "PUT", at).header(condition, tag).json(&json)
     };
     let any = "*".parse().expect("a header");
     let (status, there) = problem(put("if-none-match", &any)).await;
@@ -87,26 +83,24 @@ async fn single_value_round_trips_unchanged() {
     let second = good(put("if-match", &first)).await.headers()["etag"].clone();
     let (status, late) = problem(put("if-match", &first)).await;
     assert_eq!((status, late.code, late.outcome), (412, Code::PreconditionFailed, Outcome::NotExecuted));
-    let (_, late) = problem(call(&test_server, "DELETE", at).header("if-match", &first)).await;
+    let (_, late) = problem(call(&api, "DELETE", at).header("if-match", &first)).await;
     assert_eq!(late.code, Code::PreconditionFailed);
-    good(call(&test_server, "DELETE", at).header("if-match", &second)).await;
-    let (status, gone) = problem(call(&test_server, "GET", at)).await;
+    good(call(&api, "DELETE", at).header("if-match", &second)).await;
+    let (status, gone) = problem(call(&api, "GET", at)).await;
     assert_eq!((status, gone.code), (404, Code::NotFound));
-    let bytes =
-        call(&test_server, "PUT", "/shop/values/logo").header("content-type", "image/png").body(vec![0, 255]);
+    let bytes = call(&api, "PUT", "/shop/values/logo").header("content-type", "image/png").body(vec![0, 255]);
     good(bytes).await;
-    let raw = good(call(&test_server, "GET", "/shop/values/logo?format=raw")).await;
+    let raw = good(call(&api, "GET", "/shop/values/logo?format=raw")).await;
     assert_eq!(raw.headers()["content-type"], "application/octet-stream");
     assert_eq!(&raw.bytes().await.expect("bytes")[..], [0, 255]);
-    let (status, none) =
-        problem(call(&test_server, "GET", "/shop/values/logo").header("accept", "text/plain")).await;
+    let (status, none) = problem(call(&api, "GET", "/shop/values/logo").header("accept", "text/plain")).await;
     assert_eq!((status, none.code), (406, Code::NotAcceptable), "{none:?}");
 }
 
 #[tokio::test]
 async fn rejects_integer_that_loses_precision_and_names_key() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
+    let api = TestServer::start().await;
+    shop(&api).await;
     let long = "123456789012345678901";
     let edits = |value: &str| {
         format!(
@@ -115,7 +109,7 @@ async fn rejects_integer_that_loses_precision_and_names_key() {
         )
     };
     let send = |method, at, body: String| {
-        call(&test_server, method, at).header("content-type", "application/json").body(body)
+        call(&api, method, at).header("content-type", "application/json").body(body)
     };
     for (method, at, body, key) in [
         ("POST", "/shop/values", edits(long).replace(r#", "title": "t""#, ""), "edits.b"),
@@ -129,21 +123,19 @@ async fn rejects_integer_that_loses_precision_and_names_key() {
     }
     good(send("PUT", "/shop/values/c", format!(r#"{{"value": "{long}"}}"#))).await;
     good(send("PUT", "/shop/values/d", r#"{"value": 18446744073709551615}"#.to_owned())).await;
-    let raw = async |at: &str| good(call(&test_server, "GET", at)).await.text().await.expect("text");
+    let raw = async |at: &str| good(call(&api, "GET", at)).await.text().await.expect("text");
     assert_eq!(raw("/shop/values/c?format=raw").await, long);
     assert_eq!(raw("/shop/values/d?format=raw").await, u64::MAX.to_string());
 }
 
 #[tokio::test]
 async fn rejects_oversized_write_without_data_loss() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
-    write(&test_server, "shop", vec![set("a", json!("kept"))]).await.expect("written");
-    let head = test_server.core.head().event;
+    let api = TestServer::start().await;
+    shop(&api).await;
+    write(&api, "shop", vec![set("a", json!("kept"))]).await.expect("written");
+    let head = api.core.head().event;
     let put = |size: usize| {
-        call(&test_server, "PUT", "/shop/values/a")
-            .header("content-type", "text/plain")
-            .body("x".repeat(size))
+        call(&api, "PUT", "/shop/values/a").header("content-type", "text/plain").body("x".repeat(size))
     };
     let (status, large) = problem(put(2 << 20)).await;
     assert_eq!(
@@ -155,28 +147,25 @@ async fn rejects_oversized_write_without_data_loss() {
     let (status, larger) = problem(put((2 << 20) + 1)).await;
     assert_eq!((status, larger.code), (413, Code::BodyTooLarge));
     let two = vec![set("b", json!("small")), set("a", json!("x".repeat(limits::CONFIG_VALUE_BYTES + 1)))];
-    assert_eq!(refusal(write(&test_server, "shop", two).await).code, Code::InvalidValue);
-    assert_eq!(test_server.core.head().event, head, "nothing was written for any of them");
+    assert_eq!(refusal(write(&api, "shop", two).await).code, Code::InvalidValue);
+    assert_eq!(api.core.head().event, head, "nothing was written for any of them");
     good(put(limits::CONFIG_VALUE_BYTES)).await;
-    let read =
-        good(call(&test_server, "GET", "/shop/values/a?format=raw")).await.bytes().await.expect("bytes");
+    let read = good(call(&api, "GET", "/shop/values/a?format=raw")).await.bytes().await.expect("bytes");
     assert_eq!(read.len(), limits::CONFIG_VALUE_BYTES);
 }
 
 #[tokio::test]
 async fn a_namespace_is_read_as_one_document() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
-    make(&test_server, "shop/prod", NamespaceSettings::default()).await;
-    write(&test_server, "shop", vec![set("db/pool", json!(5)), set("debug", json!(true))])
-        .await
-        .expect("written");
-    write(&test_server, "shop/prod", vec![set("debug", json!(false))]).await.expect("written");
+    let api = TestServer::start().await;
+    shop(&api).await;
+    make(&api, "shop/prod", NamespaceSettings::default()).await;
+    write(&api, "shop", vec![set("db/pool", json!(5)), set("debug", json!(true))]).await.expect("written");
+    write(&api, "shop/prod", vec![set("debug", json!(false))]).await.expect("written");
     let at = "/shop%2Fprod/values";
-    let json = text(call(&test_server, "GET", &format!("{at}?format=json"))).await;
+    let json = text(call(&api, "GET", &format!("{at}?format=json"))).await;
     let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
     assert_eq!(json, json!({ "db": { "pool": 5 }, "debug": false }));
-    let rows = good(call(&test_server, "GET", at)).await.headers().clone();
+    let rows = good(call(&api, "GET", at)).await.headers().clone();
     assert_eq!(rows["vary"], "accept");
     for (accept, wanted) in [
         ("application/yaml", "db:\n  pool: 5\ndebug: false\n"),
@@ -184,42 +173,41 @@ async fn a_namespace_is_read_as_one_document() {
         ("text/plain", "DB_POOL=5\nDEBUG=false\n"),
     ] {
         // Who has another form has not this one.
-        let request =
-            call(&test_server, "GET", at).header("accept", accept).header("if-none-match", &rows["etag"]);
+        let request = call(&api, "GET", at).header("accept", accept).header("if-none-match", &rows["etag"]);
         let answer = good(request).await;
         assert_eq!(answer.headers()["vary"], "accept");
         assert!(answer.headers()["content-type"].to_str().expect("text").starts_with(accept));
         let tag = answer.headers()["etag"].clone();
         assert_eq!(answer.text().await.expect("text"), wanted);
-        let again = call(&test_server, "GET", at).header("accept", accept).header("if-none-match", tag);
+        let again = call(&api, "GET", at).header("accept", accept).header("if-none-match", tag);
         assert_eq!(again.send().await.expect("an answer").status().as_u16(), 304);
     }
-    let (status, none) = problem(call(&test_server, "GET", at).header("accept", "text/csv")).await;
+    let (status, none) = problem(call(&api, "GET", at).header("accept", "text/csv")).await;
     assert_eq!((status, none.code), (406, Code::NotAcceptable));
     assert!(none.hint.is_some_and(|hint| hint.contains("dotenv")));
     // A write to a parent is visible in inheriting namespaces, even to a request with the old ETag.
-    let tag = good(call(&test_server, "GET", at)).await.headers()["etag"].clone();
-    write(&test_server, "shop", vec![set("db.pool", json!(6))]).await.expect("written");
-    good(call(&test_server, "GET", at).header("if-none-match", tag)).await;
-    let (status, twice) = problem(call(&test_server, "GET", &format!("{at}?format=dotenv"))).await;
+    let tag = good(call(&api, "GET", at)).await.headers()["etag"].clone();
+    write(&api, "shop", vec![set("db.pool", json!(6))]).await.expect("written");
+    good(call(&api, "GET", at).header("if-none-match", tag)).await;
+    let (status, twice) = problem(call(&api, "GET", &format!("{at}?format=dotenv"))).await;
     assert_eq!((status, twice.code), (406, Code::NotAcceptable));
     assert!(twice.detail.contains("db.pool and db/pool would both be DB_POOL"), "{twice:?}");
 }
 
 #[tokio::test]
 async fn values_are_found_by_prefix_tag_and_text_page_by_page() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
-    make(&test_server, "shop/prod", NamespaceSettings::default()).await;
+    let api = TestServer::start().await;
+    shop(&api).await;
+    make(&api, "shop/prod", NamespaceSettings::default()).await;
     let all: Vec<EditBody> =
         (0..40).map(|nth| set(&format!("k{nth:02}"), json!(format!("Text {nth}")))).collect();
-    write(&test_server, "shop", all).await.expect("written");
+    write(&api, "shop", all).await.expect("written");
     let tags = Some(vec!["hot".parse().expect("a name")]);
     let tagged = ValueBody { kind: None, value: json!("x"), description: Some("for Tests".into()), tags };
     let tagged = EditBody { key: key("k05"), put: PutBody::Set(tagged), expect: None };
     let hidden = EditBody { key: key("k07"), put: PutBody::Delete, expect: None };
-    write(&test_server, "shop/prod", vec![tagged, hidden]).await.expect("written");
-    let owner = test_server.owner();
+    write(&api, "shop/prod", vec![tagged, hidden]).await.expect("written");
+    let owner = api.owner();
     let (org, prod) = (main_org(), path("shop/prod"));
     let of = async |query: ValuesQuery| {
         let rows = owner.values(&[&org, &prod], &query).await.expect("values");
@@ -238,7 +226,7 @@ async fn values_are_found_by_prefix_tag_and_text_page_by_page() {
     assert_eq!(of(ValuesQuery { tag: some("hot"), ..ValuesQuery::default() }).await, ["k05"]);
     assert_eq!(of(ValuesQuery { search: some("text 3"), ..ValuesQuery::default() }).await.len(), 11);
     assert_eq!(of(ValuesQuery { search: some("for tests"), ..ValuesQuery::default() }).await, ["k05"]);
-    let (status, wrong) = problem(call(&test_server, "GET", "/shop/values?cursor=a%2F%2Fb")).await;
+    let (status, wrong) = problem(call(&api, "GET", "/shop/values?cursor=a%2F%2Fb")).await;
     assert_eq!((status, wrong.code), (400, Code::InvalidRequest));
     let layers = owner
         .rows_with(routes::VALUE_EXPLAIN, &[&org, &prod, &key("k05")], &ExplainQuery::default())
@@ -258,48 +246,48 @@ async fn values_are_found_by_prefix_tag_and_text_page_by_page() {
 
 #[tokio::test]
 async fn large_search_paginates_to_last_match() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
+    let api = TestServer::start().await;
+    shop(&api).await;
     for nth in 0..10 {
-        let put = call(&test_server, "PUT", &format!("/shop/values/k{nth}"));
+        let put = call(&api, "PUT", &format!("/shop/values/k{nth}"));
         good(put.header("content-type", "text/plain").body("x".repeat(limits::CONFIG_VALUE_BYTES))).await;
     }
-    write(&test_server, "shop", vec![set("last", json!("needle"))]).await.expect("written");
-    let page = text(call(&test_server, "GET", "/shop/values?search=needle")).await;
+    write(&api, "shop", vec![set("last", json!("needle"))]).await.expect("written");
+    let page = text(call(&api, "GET", "/shop/values?search=needle")).await;
     let page: holdfast_api::Page<holdfast_api::ValueRow> = serde_json::from_str(&page).expect("a page");
     assert!(page.rows.is_empty() && page.next.is_some(), "{page:?}");
     let query = ValuesQuery { search: Some("needle".into()), ..ValuesQuery::default() };
-    let found = test_server.owner().values(&[&main_org(), &path("shop")], &query).await.expect("values");
+    let found = api.owner().values(&[&main_org(), &path("shop")], &query).await.expect("values");
     assert_eq!(found.len(), 1);
-    let everywhere = test_server.bare("GET", "/v1/orgs/main/values?search=needle").bearer_auth(OWNER);
+    let everywhere = api.bare("GET", "/v1/orgs/main/values?search=needle").bearer_auth(OWNER);
     let page: holdfast_api::Page<holdfast_api::ValueRow> =
         serde_json::from_str(&text(everywhere).await).expect("a page");
     assert!(page.rows.is_empty() && page.next.is_some(), "{page:?}");
     let query = SearchQuery { search: Some("needle".into()), ..SearchQuery::default() };
     assert_eq!(
-        test_server.owner().rows_with(routes::ALL_VALUES, &[&main_org()], &query).await.expect("values"),
+        api.owner().rows_with(routes::ALL_VALUES, &[&main_org()], &query).await.expect("values"),
         found
     );
-    let whole = test_server.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
+    let whole = api.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
     assert_eq!(whole.expect("values").len(), 11);
-    let (status, large) = problem(call(&test_server, "GET", "/shop/values?format=yaml")).await;
+    let (status, large) = problem(call(&api, "GET", "/shop/values?format=yaml")).await;
     assert_eq!((status, large.code), (429, Code::TooMany), "{large:?}");
 }
 
 #[tokio::test]
 async fn cross_namespace_search_finds_values_where_defined() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
-    make(&test_server, "shop-two", NamespaceSettings::default()).await;
-    make(&test_server, "shop/prod", NamespaceSettings::default()).await;
+    let api = TestServer::start().await;
+    shop(&api).await;
+    make(&api, "shop-two", NamespaceSettings::default()).await;
+    make(&api, "shop/prod", NamespaceSettings::default()).await;
     let tags = Some(vec!["hot".parse().expect("a name")]);
     let tagged = ValueBody { kind: None, value: json!("info"), description: Some("How much".into()), tags };
     let tagged = EditBody { key: key("log/level"), put: PutBody::Set(tagged), expect: None };
     let first = vec![set("db/pool", json!(10)), set("motd", json!("The pool is open")), tagged];
-    write(&test_server, "shop", first).await.expect("written");
-    write(&test_server, "shop/prod", vec![set("db/pool", json!(20))]).await.expect("written");
-    write(&test_server, "shop-two", vec![set("level", json!("debug"))]).await.expect("written");
-    let (owner, org) = (test_server.owner(), main_org());
+    write(&api, "shop", first).await.expect("written");
+    write(&api, "shop/prod", vec![set("db/pool", json!(20))]).await.expect("written");
+    write(&api, "shop-two", vec![set("level", json!("debug"))]).await.expect("written");
+    let (owner, org) = (api.owner(), main_org());
     let of = async |query: SearchQuery| {
         let rows = owner.rows_with(routes::ALL_VALUES, &[&org], &query).await.expect("values");
         rows.into_iter().map(|row| format!("{} {}", row.from, row.key)).collect::<Vec<_>>()
@@ -319,22 +307,22 @@ async fn cross_namespace_search_finds_values_where_defined() {
     let edits = vec![set("level", json!("trace"))];
     let staged = StagedWriteRequest { edits, note: String::new(), stages, only_if: Vec::new() };
     owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &path("shop-two")], test_server.id(), &staged)
+        .write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &path("shop-two")], api.id(), &staged)
         .await
         .expect("it goes out");
     assert_eq!((of_text("trace").await.len(), of_text("debug").await.len()), (0, 1));
-    let wrong = test_server.bare("GET", "/v1/orgs/main/values?cursor=shop").bearer_auth(OWNER);
+    let wrong = api.bare("GET", "/v1/orgs/main/values?cursor=shop").bearer_auth(OWNER);
     let (status, wrong) = problem(wrong).await;
     assert_eq!((status, wrong.code), (400, Code::InvalidRequest), "{wrong:?}");
 }
 
 #[tokio::test]
 async fn retried_write_returns_receipt_and_runs_once() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
-    let id = test_server.id().to_string();
+    let api = TestServer::start().await;
+    shop(&api).await;
+    let id = api.id().to_string();
     let put = || {
-        let request = test_server
+        let request = api
             .bare("PUT", "/v1/orgs/main/config/shop/values/a")
             .bearer_auth(crate::http_api::test_server::OWNER);
         request.header(holdfast_api::routes::IDEMPOTENCY_KEY, &id).header("content-type", "text/plain")
@@ -344,19 +332,19 @@ async fn retried_write_returns_receipt_and_runs_once() {
     let (_, other) = problem(put().body("{2")).await;
     assert_eq!(other.code, Code::RequestIdReused);
     let reviewed = NamespaceSettings { approvals: Some(1), ..NamespaceSettings::default() };
-    make(&test_server, "safe", reviewed).await;
-    let refused = refusal(write(&test_server, "safe", vec![set("a", json!("1"))]).await);
+    make(&api, "safe", reviewed).await;
+    let refused = refusal(write(&api, "safe", vec![set("a", json!("1"))]).await);
     assert_eq!(refused.code, Code::ReviewRequired, "who asks for reviews gets them");
 }
 
 #[tokio::test]
 async fn pagination_is_consistent_under_concurrent_writes() {
-    let test_server = TestServer::start().await;
-    shop(&test_server).await;
-    make(&test_server, "shop/prod", NamespaceSettings::default()).await;
+    let api = TestServer::start().await;
+    shop(&api).await;
+    make(&api, "shop/prod", NamespaceSettings::default()).await;
     let both = |value: u32| vec![set("a", json!(value)), set("b", json!(value))];
     for at in ["shop", "shop/prod"] {
-        write(&test_server, at, both(0)).await.expect("written");
+        write(&api, at, both(0)).await.expect("written");
     }
     let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = port.local_addr().expect("bound");
@@ -367,9 +355,9 @@ async fn pagination_is_consistent_under_concurrent_writes() {
     let between = async {
         for value in 1.. {
             let (mut reader, _) = listener.accept().await.expect("a reader");
-            let mut server = TcpStream::connect(test_server.address).await.expect("it listens");
+            let mut server = TcpStream::connect(api.address).await.expect("it listens");
             let _passed = copy_bidirectional(&mut reader, &mut server).await;
-            write(&test_server, "shop/prod", both(value)).await.expect("written");
+            write(&api, "shop/prod", both(value)).await.expect("written");
         }
     };
     let client = Client::new(&url, Some(OWNER.to_owned())).expect("a client");
@@ -385,17 +373,16 @@ async fn pagination_is_consistent_under_concurrent_writes() {
 
 #[tokio::test]
 async fn pagination_completes_while_history_is_stalled() {
-    let test_server = TestServer::without_history().await;
-    shop(&test_server).await;
+    let api = TestServer::without_history().await;
+    shop(&api).await;
     let all = (0..3).map(|nth| set(&format!("key/{nth}"), json!(nth))).collect();
-    write(&test_server, "shop", all).await.expect("written");
+    write(&api, "shop", all).await.expect("written");
     let query = ValuesQuery { limit: Some(1), prefix: Some("key/".into()), ..ValuesQuery::default() };
-    let rows = test_server.owner().values(&[&main_org(), &path("shop")], &query).await.expect("three pages");
+    let rows = api.owner().values(&[&main_org(), &path("shop")], &query).await.expect("three pages");
     assert_eq!(rows.into_iter().map(|row| row.value).collect::<Vec<_>>(), [json!(0), json!(1), json!(2)]);
     // What was is not told of an older event than was asked for.
     for at in ["/shop/values?event=", "/shop/values/key%2F0?event="] {
-        let (status, refused) =
-            problem(call(&test_server, "GET", &format!("{at}{}", test_server.core.state().head))).await;
+        let (status, refused) = problem(call(&api, "GET", &format!("{at}{}", api.core.state().head))).await;
         assert_eq!((status, refused.code), (503, Code::Unavailable), "{at}: {refused:?}");
         assert!(refused.hint.is_some_and(|hint| hint.contains("holdfast views rebuild config")), "{at}");
     }

@@ -19,19 +19,19 @@ use std::{sync::Arc, time::Duration};
 
 const SHOP: &str = "/v1/orgs/main/config/shop/watch";
 
-async fn submit(test_server: &TestServer, command: ConfigCommand) {
+async fn submit(api: &TestServer, command: ConfigCommand) {
     let by = Actor::Token(TokenId::from_u128(21));
-    let answer = test_server.core.submit(Command::Config(command), by, None).await;
+    let answer = api.core.submit(Command::Config(command), by, None).await;
     assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
 }
 
-async fn namespace(test_server: &TestServer, path: &str, inherits: Inherits) -> NamespaceId {
+async fn namespace(api: &TestServer, path: &str, inherits: Inherits) -> NamespaceId {
     let path: NamespacePath = path.parse().expect("a path");
     let (at, description, settings) = (path.clone(), "".into(), Arc::default());
     let command =
         ConfigCommand::CreateNamespace { org: ORG, path: at, inherits, description, settings, writers: None };
-    submit(test_server, command).await;
-    test_server.core.state().config.at(ORG, &path).expect("made").0
+    submit(api, command).await;
+    api.core.state().config.at(ORG, &path).expect("made").0
 }
 
 fn text(text: &str) -> Put {
@@ -39,12 +39,12 @@ fn text(text: &str) -> Put {
 }
 
 /// Writes values and gives the event that has them.
-async fn write(test_server: &TestServer, namespace: NamespaceId, edits: &[(&str, Put)]) -> EventId {
+async fn write(api: &TestServer, namespace: NamespaceId, edits: &[(&str, Put)]) -> EventId {
     let edit =
         |(key, put): &(&str, Put)| Edit { key: key.parse().expect("a key"), put: put.clone(), expect: None };
     let edits = edits.iter().map(edit).collect();
-    submit(test_server, ConfigCommand::Write { namespace, edits, note: "".into() }).await;
-    test_server.core.state().config.namespaces[&namespace].released
+    submit(api, ConfigCommand::Write { namespace, edits, note: "".into() }).await;
+    api.core.state().config.namespaces[&namespace].released
 }
 
 /// A stream that is read by hand.
@@ -55,13 +55,12 @@ struct Reader {
 }
 
 impl Reader {
-    async fn open(test_server: &TestServer, path: &str, last: Option<&str>) -> Self {
-        Self::open_as(test_server, OWNER, path, last).await
+    async fn open(api: &TestServer, path: &str, last: Option<&str>) -> Self {
+        Self::open_as(api, OWNER, path, last).await
     }
 
-    async fn open_as(test_server: &TestServer, token: &str, path: &str, last: Option<&str>) -> Self {
-        let mut request =
-            test_server.bare("GET", path).bearer_auth(token).header("accept", "text/event-stream");
+    async fn open_as(api: &TestServer, token: &str, path: &str, last: Option<&str>) -> Self {
+        let mut request = api.bare("GET", path).bearer_auth(token).header("accept", "text/event-stream");
         if let Some(last) = last {
             request = request.header("last-event-id", last);
         }
@@ -103,51 +102,51 @@ fn short(news: &ConfigNews) -> Vec<String> {
 
 #[tokio::test]
 async fn watch_sends_snapshot_then_own_and_inherited_changes() {
-    let test_server = TestServer::start().await;
-    let base = namespace(&test_server, "base", Inherits::Front).await;
-    let shop = namespace(&test_server, "shop", Inherits::From(base)).await;
-    let other = namespace(&test_server, "other", Inherits::From(base)).await;
-    write(&test_server, base, &[("a", text("1")), ("b", text("1"))]).await;
-    write(&test_server, shop, &[("b", text("2"))]).await;
-    let mut reader = Reader::open(&test_server, SHOP, None).await;
+    let api = TestServer::start().await;
+    let base = namespace(&api, "base", Inherits::Front).await;
+    let shop = namespace(&api, "shop", Inherits::From(base)).await;
+    let other = namespace(&api, "other", Inherits::From(base)).await;
+    write(&api, base, &[("a", text("1")), ("b", text("1"))]).await;
+    write(&api, shop, &[("b", text("2"))]).await;
+    let mut reader = Reader::open(&api, SHOP, None).await;
     assert_eq!(reader.told().await, ["whole", "a=1 of base", "b=2 of shop"]);
 
-    write(&test_server, other, &[("a", text("not here"))]).await;
+    write(&api, other, &[("a", text("not here"))]).await;
     // Hidden by the nearer one.
-    write(&test_server, base, &[("b", text("3"))]).await;
-    let event = write(&test_server, base, &[("a", text("4")), ("b", text("4"))]).await;
+    write(&api, base, &[("b", text("3"))]).await;
+    let event = write(&api, base, &[("a", text("4")), ("b", text("4"))]).await;
     let (id, news) = reader.news().await;
     assert_eq!(short(&news), ["a=4 of base"]);
     assert_eq!((news.event, id), (event, Some(format!("{event}.1@test-cluster"))));
-    write(&test_server, shop, &[("a", Put::Delete), ("b", Put::Inherit), ("c", text("5"))]).await;
+    write(&api, shop, &[("a", Put::Delete), ("b", Put::Inherit), ("c", text("5"))]).await;
     assert_eq!(reader.told().await, ["b=4 of base", "c=5 of shop", "-a"]);
 }
 
 #[tokio::test]
 async fn changing_parent_resends_snapshot() {
-    let test_server = TestServer::start().await;
-    let base = namespace(&test_server, "base", Inherits::Front).await;
-    let other = namespace(&test_server, "other", Inherits::Front).await;
-    let shop = namespace(&test_server, "shop", Inherits::From(base)).await;
-    write(&test_server, base, &[("a", text("1"))]).await;
-    write(&test_server, other, &[("b", text("1"))]).await;
-    let mut reader = Reader::open(&test_server, SHOP, None).await;
+    let api = TestServer::start().await;
+    let base = namespace(&api, "base", Inherits::Front).await;
+    let other = namespace(&api, "other", Inherits::Front).await;
+    let shop = namespace(&api, "shop", Inherits::From(base)).await;
+    write(&api, base, &[("a", text("1"))]).await;
+    write(&api, other, &[("b", text("1"))]).await;
+    let mut reader = Reader::open(&api, SHOP, None).await;
     assert_eq!(reader.told().await, ["whole", "a=1 of base"]);
     let change = NamespaceChange { inherits: Some(Inherits::From(other)), ..NamespaceChange::default() };
     let moved = ConfigCommand::SetNamespace { namespace: shop, change };
-    submit(&test_server, moved).await;
+    submit(&api, moved).await;
     assert_eq!(reader.told().await, ["whole", "b=1 of other"]);
     // From here on the other one counts, and the first does not.
-    write(&test_server, base, &[("a", text("2"))]).await;
-    write(&test_server, other, &[("b", text("2"))]).await;
+    write(&api, base, &[("a", text("2"))]).await;
+    write(&api, other, &[("b", text("2"))]).await;
     assert_eq!(reader.told().await, ["b=2 of other"]);
 }
 
 /// Opens again and again after a few messages, until everything was seen.
-async fn hop(test_server: &TestServer, last: &str, until: EventId) -> Vec<String> {
+async fn hop(api: &TestServer, last: &str, until: EventId) -> Vec<String> {
     let (mut last, mut seen) = (last.to_owned(), Vec::new());
     for round in 0.. {
-        let mut reader = Reader::open(test_server, SHOP, Some(&last)).await;
+        let mut reader = Reader::open(api, SHOP, Some(&last)).await;
         for _ in 0..=(round * 7 % 40) {
             let (id, news) = reader.news().await;
             last = id.expect("an id");
@@ -162,39 +161,38 @@ async fn hop(test_server: &TestServer, last: &str, until: EventId) -> Vec<String
 
 #[tokio::test]
 async fn reconnecting_watcher_gets_each_change_once() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
-    let mut steady = Reader::open(&test_server, SHOP, None).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
+    let mut steady = Reader::open(&api, SHOP, None).await;
     let (first, _) = steady.news().await;
     let first = first.expect("an id");
     let mut wanted = Vec::new();
     let mut event = EventId::ZERO;
     // More than is kept for those who are a little late.
     for nth in 0..400 {
-        event = write(&test_server, shop, &[(if nth % 3 == 0 { "a" } else { "b" }, text(&nth.to_string()))])
-            .await;
+        event = write(&api, shop, &[(if nth % 3 == 0 { "a" } else { "b" }, text(&nth.to_string()))]).await;
         wanted.push(format!("{}={nth} of shop", if nth % 3 == 0 { "a" } else { "b" }));
     }
-    assert_eq!(hop(&test_server, &first, event).await, wanted);
+    assert_eq!(hop(&api, &first, event).await, wanted);
     let mut seen = Vec::new();
     while seen.len() < wanted.len() {
         seen.extend(steady.told().await);
     }
     assert_eq!(seen, wanted);
-    let figures = test_server.figures().await;
+    let figures = api.figures().await;
     let caught_up = figures.lines().find_map(|line| line.strip_prefix("holdfast_config_catch_ups_total "));
     assert!(caught_up.expect("a figure").parse::<u64>().expect("a number") > 0);
 }
 
 #[tokio::test]
 async fn large_update_is_chunked_and_applied_atomically() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
     for key in ["a", "b", "c"] {
-        write(&test_server, shop, &[(key, text(&key.repeat(1 << 20)))]).await;
+        write(&api, shop, &[(key, text(&key.repeat(1 << 20)))]).await;
     }
     let keys = |news: &ConfigNews| news.values.iter().map(|row| row.key.to_string()).collect::<Vec<_>>();
-    let mut reader = Reader::open(&test_server, SHOP, None).await;
+    let mut reader = Reader::open(&api, SHOP, None).await;
     let (id, news) = reader.news().await;
     assert_eq!((id, news.whole, news.more, keys(&news)), (None, true, true, vec!["a".to_owned()]));
     let (mut all, mut last) = (keys(&news), None);
@@ -205,14 +203,14 @@ async fn large_update_is_chunked_and_applied_atomically() {
         last = id;
     }
     assert_eq!(all, ["a", "b", "c"]);
-    let page: ConfigNewsPage = page(&test_server, "").await;
+    let page: ConfigNewsPage = page(&api, "").await;
     assert_eq!(page.news.iter().flat_map(keys).collect::<Vec<_>>(), ["a", "b", "c"]);
     // What is inherited again shows at once, and is just as large.
-    let small = namespace(&test_server, "small", Inherits::From(shop)).await;
-    write(&test_server, small, &["a", "b", "c"].map(|key| (key, text("x")))).await;
-    let mut reader = Reader::open(&test_server, &SHOP.replace("shop", "small"), None).await;
+    let small = namespace(&api, "small", Inherits::From(shop)).await;
+    write(&api, small, &["a", "b", "c"].map(|key| (key, text("x")))).await;
+    let mut reader = Reader::open(&api, &SHOP.replace("shop", "small"), None).await;
     assert_eq!(keys(&reader.news().await.1), ["a", "b", "c"]);
-    write(&test_server, small, &["a", "b", "c"].map(|key| (key, Put::Inherit))).await;
+    write(&api, small, &["a", "b", "c"].map(|key| (key, Put::Inherit))).await;
     let mut all = Vec::new();
     loop {
         let (id, news) = reader.news().await;
@@ -224,8 +222,8 @@ async fn large_update_is_chunked_and_applied_atomically() {
     assert_eq!(all, ["a", "b", "c"]);
 }
 
-async fn page(test_server: &TestServer, query: &str) -> ConfigNewsPage {
-    let response = test_server.bare("GET", &format!("{SHOP}{query}")).bearer_auth(OWNER).send().await;
+async fn page(api: &TestServer, query: &str) -> ConfigNewsPage {
+    let response = api.bare("GET", &format!("{SHOP}{query}")).bearer_auth(OWNER).send().await;
     let response = response.expect("an answer");
     assert_eq!(response.status(), 200);
     response.json().await.expect("a page")
@@ -233,10 +231,10 @@ async fn page(test_server: &TestServer, query: &str) -> ConfigNewsPage {
 
 #[tokio::test]
 async fn watch_pages_return_cursor_and_long_poll() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
-    write(&test_server, shop, &[("a", text("1")), ("b/c", text("1"))]).await;
-    let first = page(&test_server, "?prefix=b").await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
+    write(&api, shop, &[("a", text("1")), ("b/c", text("1"))]).await;
+    let first = page(&api, "?prefix=b").await;
     assert_eq!(first.news.iter().flat_map(short).collect::<Vec<_>>(), ["whole", "b/c=1 of shop"]);
     let query = WatchQuery {
         after: Some(first.after),
@@ -245,65 +243,65 @@ async fn watch_pages_return_cursor_and_long_poll() {
         wait: true,
         ..WatchQuery::default()
     };
-    let (client, path) = (test_server.owner(), "shop".parse::<NamespacePath>().expect("a path"));
+    let (client, path) = (api.owner(), "shop".parse::<NamespacePath>().expect("a path"));
     let org = name("main");
     let waiting = tokio::spawn(async move { client.config_news(&[&org, &path], &query).await });
-    test_server.until_watches(1).await;
+    api.until_watches(1).await;
     assert!(!waiting.is_finished());
-    write(&test_server, shop, &[("a", text("2"))]).await;
+    write(&api, shop, &[("a", text("2"))]).await;
     let next = soon("the page", waiting).await.expect("no panic").expect("a page");
     assert_eq!(next.news.iter().flat_map(short).collect::<Vec<_>>(), ["a=2 of shop"]);
     assert!(next.after > first.after);
-    let nothing = page(&test_server, &format!("?after={}", next.after)).await;
+    let nothing = page(&api, &format!("?after={}", next.after)).await;
     assert_eq!((nothing.news.len(), nothing.log), (0, first.log));
 }
 
 #[tokio::test]
 async fn watch_resyncs_after_foreign_or_truncated_log() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
-    let event = write(&test_server, shop, &[("a", text("1"))]).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
+    let event = write(&api, shop, &[("a", text("1"))]).await;
     let all = ["whole", "a=1 of shop"];
     for last in
         [format!("{event}.1@another"), format!("{event}.7@test-cluster"), "99999.1@test-cluster".to_owned()]
     {
-        assert_eq!(Reader::open(&test_server, SHOP, Some(&last)).await.told().await, all, "{last}");
+        assert_eq!(Reader::open(&api, SHOP, Some(&last)).await.told().await, all, "{last}");
     }
-    let ahead = test_server.bare("GET", &format!("{SHOP}?after=99999")).bearer_auth(OWNER);
+    let ahead = api.bare("GET", &format!("{SHOP}?after=99999")).bearer_auth(OWNER);
     assert_eq!(problem(ahead).await.1.code, Code::EventAhead);
-    let nonsense = test_server.bare("GET", SHOP).bearer_auth(OWNER).header("last-event-id", "x");
+    let nonsense = api.bare("GET", SHOP).bearer_auth(OWNER).header("last-event-id", "x");
     assert_eq!(problem(nonsense).await.1.code, Code::InvalidRequest);
-    let foreign = test_server.bare("GET", SHOP).bearer_auth(FOREIGN);
+    let foreign = api.bare("GET", SHOP).bearer_auth(FOREIGN);
     assert_eq!(problem(foreign).await.0, 404);
 }
 
 #[tokio::test]
 async fn namespace_delete_ends_watches_and_recreate_is_distinct() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
-    write(&test_server, shop, &[("a", text("1"))]).await;
-    let mut reader = Reader::open(&test_server, SHOP, None).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
+    write(&api, shop, &[("a", text("1"))]).await;
+    let mut reader = Reader::open(&api, SHOP, None).await;
     let (id, _) = reader.news().await;
-    write(&test_server, shop, &[("a", Put::Delete)]).await;
+    write(&api, shop, &[("a", Put::Delete)]).await;
     assert_eq!(reader.told().await, ["-a"]);
-    let shown = holdfast_domain::Content::of_namespace(&test_server.core.state(), shop);
-    submit(&test_server, ConfigCommand::DeleteNamespace { namespace: shop, shown, confirmed: None }).await;
+    let shown = holdfast_domain::Content::of_namespace(&api.core.state(), shop);
+    submit(&api, ConfigCommand::DeleteNamespace { namespace: shop, shown, confirmed: None }).await;
     let last = reader.message().await.expect("a last message");
     assert_eq!(last.event, "deleted");
     assert!(serde_json::from_str::<ConfigNews>(&last.data).expect("news").deleted);
     assert_eq!(reader.message().await, None);
-    assert_eq!(problem(test_server.bare("GET", SHOP).bearer_auth(OWNER)).await.0, 404);
+    assert_eq!(problem(api.bare("GET", SHOP).bearer_auth(OWNER)).await.0, 404);
 
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
-    write(&test_server, shop, &[("b", text("2"))]).await;
-    let mut reader = Reader::open(&test_server, SHOP, id.as_deref()).await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
+    write(&api, shop, &[("b", text("2"))]).await;
+    let mut reader = Reader::open(&api, SHOP, id.as_deref()).await;
     assert_eq!(reader.told().await, ["whole", "b=2 of shop"]);
 }
 
 #[tokio::test]
 async fn revoked_token_receives_no_updates() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
     let request = holdfast_api::TokenRequest {
         name: name("reader"),
         role: holdfast_api::TokenRole::Viewer,
@@ -311,33 +309,31 @@ async fn revoked_token_receives_no_updates() {
         expires_in: holdfast_types::DurationMs::from_secs(3600),
         scopes: None,
     };
-    let made =
-        test_server.owner().write(routes::TOKEN_CREATE, &[], test_server.id(), &request).await.expect("made");
+    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
     let secret = made.result.secret.expect("a secret");
-    let mut reader = Reader::open_as(&test_server, &secret, SHOP, None).await;
+    let mut reader = Reader::open_as(&api, &secret, SHOP, None).await;
     assert_eq!(reader.told().await, ["whole"]);
-    write(&test_server, shop, &[("a", text("1"))]).await;
+    write(&api, shop, &[("a", text("1"))]).await;
     assert_eq!(reader.told().await, ["a=1 of shop"]);
-    test_server
-        .owner()
-        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], test_server.id())
+    api.owner()
+        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], api.id())
         .await
         .expect("revoked");
-    write(&test_server, shop, &[("a", text("2"))]).await;
+    write(&api, shop, &[("a", text("2"))]).await;
     assert_eq!(reader.message().await, None);
 }
 
 #[tokio::test]
 async fn stalled_watcher_blocks_no_others_and_misses_nothing() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
-    let mut slow = Reader::open(&test_server, SHOP, None).await;
-    let mut quick = Reader::open(&test_server, SHOP, None).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
+    let mut slow = Reader::open(&api, SHOP, None).await;
+    let mut quick = Reader::open(&api, SHOP, None).await;
     assert_eq!((slow.told().await, quick.told().await), (vec!["whole".into()], vec!["whole".into()]));
     // Far more than the connection takes, and than is kept.
     let value = |nth: usize| format!("{nth:03}{}", "x".repeat(200 << 10));
     for nth in 0..150 {
-        write(&test_server, shop, &[("a", text(&value(nth)))]).await;
+        write(&api, shop, &[("a", text(&value(nth)))]).await;
         assert_eq!(quick.told().await, [format!("a={} of shop", value(nth))]);
     }
     for nth in 0..150 {
@@ -347,15 +343,15 @@ async fn stalled_watcher_blocks_no_others_and_misses_nothing() {
 
 #[tokio::test]
 async fn concurrent_watches_agree_during_writes() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
     let mut readers = Vec::new();
     for _ in 0..200 {
-        readers.push(Reader::open(&test_server, SHOP, None).await);
+        readers.push(Reader::open(&api, SHOP, None).await);
         // Some begin while others are told.
-        write(&test_server, shop, &[("a", text(&readers.len().to_string()))]).await;
+        write(&api, shop, &[("a", text(&readers.len().to_string()))]).await;
     }
-    test_server.until_watches(200).await;
+    api.until_watches(200).await;
     let seen = readers.into_iter().enumerate().map(|(nth, mut reader)| async move {
         let mut last: Option<usize> = None;
         while last != Some(200) {
@@ -375,16 +371,16 @@ async fn concurrent_watches_agree_during_writes() {
 
 #[tokio::test]
 async fn watches_have_own_limit_and_end_on_shutdown() {
-    let mut test_server = TestServer::with(Options { streams: 0, watches: 1, ..Options::default() }).await;
-    namespace(&test_server, "shop", Inherits::Front).await;
-    let mut reader = Reader::open(&test_server, SHOP, None).await;
+    let mut api = TestServer::with(Options { streams: 0, watches: 1, ..Options::default() }).await;
+    namespace(&api, "shop", Inherits::Front).await;
+    let mut reader = Reader::open(&api, SHOP, None).await;
     assert_eq!(reader.told().await, ["whole"]);
-    let second = test_server.bare("GET", SHOP).bearer_auth(OWNER);
+    let second = api.bare("GET", SHOP).bearer_auth(OWNER);
     assert_eq!(problem(second).await.1.code, Code::StreamLimit);
     let started = std::time::Instant::now();
-    test_server.shutdown.cancel();
+    api.shutdown.cancel();
     assert_eq!(reader.message().await, None);
-    soon("the server", test_server.served.take().expect("served")).await.expect("no panic");
+    soon("the server", api.served.take().expect("served")).await.expect("no panic");
     assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
 }
 
@@ -397,105 +393,95 @@ async fn told(readers: [&mut Reader; 3], what: &[&str]) {
 
 #[tokio::test]
 async fn stream_follows_its_clients_release() {
-    let test_server = TestServer::start().await;
-    let (owner, main, path) = (test_server.owner(), name("main"), super::path("shop"));
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
-    let heir = namespace(&test_server, "shop/eu", Inherits::Front).await;
-    write(&test_server, shop, &[("a", text("old"))]).await;
+    let api = TestServer::start().await;
+    let (owner, main, path) = (api.owner(), name("main"), super::path("shop"));
+    let shop = namespace(&api, "shop", Inherits::Front).await;
+    let heir = namespace(&api, "shop/eu", Inherits::Front).await;
+    write(&api, shop, &[("a", text("old"))]).await;
     let below = SHOP.replace("shop", "shop%2Feu");
-    let mut canary = Reader::open(&test_server, &format!("{below}?client=canary"), None).await;
-    let mut web = Reader::open(&test_server, &format!("{below}?client=web"), None).await;
-    let mut nobody = Reader::open(&test_server, &below, None).await;
+    let mut canary = Reader::open(&api, &format!("{below}?client=canary"), None).await;
+    let mut web = Reader::open(&api, &format!("{below}?client=web"), None).await;
+    let mut nobody = Reader::open(&api, &below, None).await;
     told([&mut canary, &mut web, &mut nobody], &["whole", "a=old of shop"]).await;
     let staged = async |value: &str| {
         let (edits, stages) = (vec![super::set("a", value.into())], "canary;100%".parse().expect("stages"));
         let request = StagedWriteRequest { edits, note: String::new(), stages, only_if: Vec::new() };
-        owner
-            .write(routes::CONFIG_ROLLOUT_WRITE, &[&main, &path], test_server.id(), &request)
-            .await
-            .expect("begun");
+        owner.write(routes::CONFIG_ROLLOUT_WRITE, &[&main, &path], api.id(), &request).await.expect("begun");
     };
     let step = async |act, release, stage| {
         let request = RolloutRequest { act, release, stage, why: String::new() };
-        owner
-            .write(routes::CONFIG_ROLLOUT_STEP, &[&main, &path], test_server.id(), &request)
-            .await
-            .expect("done");
+        owner.write(routes::CONFIG_ROLLOUT_STEP, &[&main, &path], api.id(), &request).await.expect("done");
     };
     staged("new").await;
     assert_eq!(canary.told().await, ["a=new of shop"]);
     // What does not go out in stages comes to everybody at once.
-    write(&test_server, heir, &[("b", text("1"))]).await;
+    write(&api, heir, &[("b", text("1"))]).await;
     told([&mut canary, &mut web, &mut nobody], &["b=1 of shop/eu"]).await;
     step(RolloutAct::Promote, 2, Some(1)).await;
     assert_eq!(web.told().await, ["a=new of shop"]);
     step(RolloutAct::Finish, 2, None).await;
     assert_eq!(nobody.told().await, ["a=new of shop"]);
-    write(&test_server, shop, &[("c", text("2"))]).await;
+    write(&api, shop, &[("c", text("2"))]).await;
     told([&mut canary, &mut web, &mut nobody], &["c=2 of shop"]).await;
     staged("bad").await;
     assert_eq!(canary.told().await, ["a=bad of shop"]);
     step(RolloutAct::Abort, 4, None).await;
     told([&mut canary, &mut web, &mut nobody], &["a=new of shop"]).await;
-    write(&test_server, shop, &[("c", text("3"))]).await;
+    write(&api, shop, &[("c", text("3"))]).await;
     told([&mut canary, &mut web, &mut nobody], &["c=3 of shop"]).await;
 }
 
 #[tokio::test]
 async fn initial_sync_delivers_namespace_of_any_size() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
     // Each of these characters is six in JSON: all of them are more than any other answer may be.
     let text = "\u{1}".repeat(limits::CONFIG_VALUE_BYTES);
     let value = Arc::new(Value::new(ValueKind::Text, text.as_bytes(), "", &[]).expect("a value"));
     let keys = ["a", "b", "c", "d", "e", "f"];
     assert!(keys.len() * text.len() * 6 > limits::CLIENT_RESPONSE_BYTES);
     for key in keys {
-        write(&test_server, shop, &[(key, Put::Set(value.clone()))]).await;
+        write(&api, shop, &[(key, Put::Set(value.clone()))]).await;
     }
     let of: PathParams<'_> = &[&"main", &"shop"];
-    let page = test_server.owner().config_news(of, &WatchQuery::default()).await.expect("all of it");
+    let page = api.owner().config_news(of, &WatchQuery::default()).await.expect("all of it");
     let changed_keys = page.news.iter().flat_map(|news| &news.values).map(|row| row.key.as_str());
     assert_eq!(changed_keys.collect::<Vec<_>>(), keys);
 }
 
 #[tokio::test]
 async fn node_watches_namespaces_while_instances_use_them() {
-    let test_server = TestServer::start().await;
-    let shop = namespace(&test_server, "shop", Inherits::Front).await;
-    namespace(&test_server, "other", Inherits::Front).await;
-    write(&test_server, shop, &[("a", text("1"))]).await;
+    let api = TestServer::start().await;
+    let shop = namespace(&api, "shop", Inherits::Front).await;
+    namespace(&api, "other", Inherits::Front).await;
+    write(&api, shop, &[("a", text("1"))]).await;
     let mut request = crate::http_api::test_server::shop("registry.test/shop:1");
     request.manifest.config.namespaces = vec!["shop".parse().expect("a path")];
-    test_server
-        .owner()
-        .write(routes::APPLY, &[&name("main")], test_server.id(), &request)
-        .await
-        .expect("applied");
+    api.owner().write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect("applied");
     let page = async |secret: &str, path: &str| {
-        test_server.node(secret).config_news(&[&name("main"), &path], &WatchQuery::default()).await
+        api.node(secret).config_news(&[&name("main"), &path], &WatchQuery::default()).await
     };
     let refused = async |secret, path| page(secret, path).await.expect_err("refused").code();
     assert_eq!(refused(NODE_ONE, "shop").await, Some(Code::NotFound), "nothing runs there");
-    let instance = test_server.place(ONE).await;
+    let instance = api.place(ONE).await;
     let response = page(NODE_ONE, "shop").await.expect("told");
     assert_eq!(short(&response.news[0]), ["whole", "a=1 of shop"]);
     assert_eq!(refused(NODE_ONE, "other").await, Some(Code::NotFound), "nobody names it");
     assert_eq!(refused(NODE_TWO, "shop").await, Some(Code::NotFound), "not on that node");
     assert_eq!(refused(OWNER, "shop").await, Some(Code::Forbidden), "a person has another way");
 
-    let mut reader = Reader::open_as(&test_server, NODE_ONE, "/v1/node/config/main/shop", None).await;
+    let mut reader = Reader::open_as(&api, NODE_ONE, "/v1/node/config/main/shop", None).await;
     assert_eq!(reader.told().await, ["whole", "a=1 of shop"]);
-    write(&test_server, shop, &[("a", text("2"))]).await;
+    write(&api, shop, &[("a", text("2"))]).await;
     assert_eq!(reader.told().await, ["a=2 of shop"]);
-    let poll = format!("/v1/node/config/main/shop?wait=true&after={}", test_server.core.state().head);
-    let waiting = tokio::spawn(problem(test_server.bare("GET", &poll).bearer_auth(NODE_ONE)));
-    test_server.until_watches(2).await;
+    let poll = format!("/v1/node/config/main/shop?wait=true&after={}", api.core.state().head);
+    let waiting = tokio::spawn(problem(api.bare("GET", &poll).bearer_auth(NODE_ONE)));
+    api.until_watches(2).await;
     let at = |sequence, change| Transition { instance, sequence, at: Timestamp::from_ms(1), change };
-    test_server.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     let gone = vec![at(1, Change::Stopped), at(2, Change::Collected)];
-    test_server.node(NODE_ONE).report(gone).await.expect("taken");
-    write(&test_server, shop, &[("a", text("3"))]).await;
+    api.node(NODE_ONE).report(gone).await.expect("taken");
+    write(&api, shop, &[("a", text("3"))]).await;
     assert_eq!(reader.message().await, None, "it is told nothing more");
     assert_eq!(soon("an answer", waiting).await.expect("no panic").0, 404, "nor is whoever waits for a page");
 }
