@@ -28,7 +28,7 @@ fn every_runbook_has_a_test() {
         "../hosts/host_loss.rs",
         "../hosts/partitions.rs",
         "../volumes/damage.rs",
-        "../volumes/full.rs",
+        "../volumes/full_disk.rs",
         "../volumes/host_loss.rs",
     ];
     let folder_here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/runbooks");
