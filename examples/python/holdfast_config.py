@@ -293,7 +293,7 @@ class Config:
         told, gone, whole = {}, set(), False
         for news in page["news"]:
             if news.get("deleted"):
-                raise ValueError("the namespace was deleted; what it had is kept here")
+                raise ValueError("the namespace was deleted; keeping its last values")
             told.update((row["key"], row) for row in news["values"])
             gone |= set(news.get("gone", []))
             whole = whole or news.get("whole", False)
@@ -312,7 +312,7 @@ class Config:
             self._store()
         self._there.set()
         if age is not None:
-            raise ValueError("it is cut off from the other servers, which may know more")
+            raise ValueError("the server is cut off from the other servers and may be out of date")
         return bool(page["news"])
 
     def _merged(self, known, news, told, gone, whole):
@@ -321,7 +321,7 @@ class Config:
         is_other = log != known["log"]
         is_older = not is_other and (epoch, news["event"]) < (known["epoch"], known["event"])
         if (whole and is_older) or (is_other and not whole and known["event"]):
-            raise ValueError("it lags behind what is known already")
+            raise ValueError("the server is behind this client's cached version")
         if not is_older:
             if whole:
                 gone |= known["values"].keys() - told.keys()
@@ -345,7 +345,7 @@ class Config:
             with open(self._cache, "rb") as file:
                 head, _, body = file.read().partition(b"\n")
             if head.decode() != MAGIC + hashlib.sha256(body).hexdigest():
-                raise ValueError("its checksum is another")
+                raise ValueError("checksum mismatch")
             stored = json.loads(body)
             of = (stored["org"], stored["namespace"], stored.get("prefix"))
             if of != (self._org, self._namespace, self._prefix):
@@ -404,7 +404,7 @@ class Config:
                 os.close(directory)
             self._noted = self._confirmed
         except OSError as error:
-            print(f"the copy on disk stays as it was: {error}", file=sys.stderr)
+            print(f"cannot update the configuration cache: {error}", file=sys.stderr)
 
 
 def main():

@@ -192,10 +192,14 @@ impl<'a, H: Host> Attempt<'a, H> {
             match (state.status, &state.error) {
                 (OrderStatus::Valid, _) => break,
                 (OrderStatus::Invalid, Some(problem)) => {
-                    return Err(Error::of_problem(Cause::Refused, "the CA gave up the order", problem));
+                    return Err(Error::of_problem(
+                        Cause::Refused,
+                        "the CA marked the order invalid",
+                        problem,
+                    ));
                 }
                 (OrderStatus::Invalid, None) => {
-                    return Err(Error::new(Cause::Refused, "the CA gave up the order"));
+                    return Err(Error::new(Cause::Refused, "the CA marked the order invalid"));
                 }
                 (OrderStatus::Ready, _) if !is_finalized => {
                     self.finalize(order, &key).await?;
@@ -410,7 +414,8 @@ impl<'a> Poll<'a> {
         // Some CAs ask for a day. The order is looked at once more before the try ends.
         let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            let message = format!("the CA has not {awaited} within {}; the order goes on", ACME_POLL_TIMEOUT);
+            let message =
+                format!("the CA has not {awaited} within {}; the order is still pending", ACME_POLL_TIMEOUT);
             return Err(Error::new(Cause::Unavailable, message));
         }
         tokio::time::sleep(self.transport.ca.pause(self.pauses).max(poll_after).min(left)).await;

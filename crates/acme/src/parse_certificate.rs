@@ -163,7 +163,7 @@ fn read_key(text: &str, leaf: &CertificateDer<'static>) -> Result<String, ReadEr
         Ok(()) => {}
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
             return refuse(
-                "the key does not fit the certificate; use the key that the certificate was requested with",
+                "the key does not match the certificate; use the key that the certificate was requested with",
             );
         }
         Err(error) => return refuse(format!("the certificate cannot be served: {error}")),

@@ -38,53 +38,53 @@ pub(crate) struct Gauges {
 /// The metrics of the agent.
 pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery>]) -> String {
     let mut page = Page::new("holdfast_agent", None);
-    page.gauge("instances_running", "Instances whose process runs.", gauges.running);
-    page.gauge("instances_supervised", "Instances that are looked after.", gauges.supervised);
+    page.gauge("instances_running", "Running instances.", gauges.running);
+    page.gauge("instances_supervised", "Supervised instances.", gauges.supervised);
     page.gauge("plan_generation", "Generation of the stored plan.", gauges.generation);
     page.gauge("reports_unconfirmed", "Reports the server has not confirmed.", gauges.unconfirmed);
-    let help = "1 while no new instance is taken for want of space.";
+    let help = "1 while new instances are refused because disk space is low.";
     page.gauge("disk_short", help, u8::from(gauges.disk_short));
     let help = "1 while the firewall rules of instances are loaded.";
     page.gauge("firewalled", help, u8::from(gauges.firewalled));
-    let help = "0 while the IPv4 addresses of instances overlap with another network of the host, or are not those asked for.";
+    let help = "0 while the IPv4 addresses of instances overlap with another network of the host, or differ \
+        from the configured range.";
     page.gauge("addresses_sound", help, u8::from(gauges.addresses_sound));
     let mut count = |name, help, counter: &AtomicU64| page.counter(name, help, counter.load(Relaxed));
     count("starts_total", "Instances started.", &counts.starts);
     count("start_failures_total", "Starts that failed.", &counts.start_failures);
-    count("crashes_total", "Instances that ended by themselves.", &counts.crashes);
+    count("crashes_total", "Instances that exited unexpectedly.", &counts.crashes);
     count("oom_kills_total", "Instances killed at their memory cap.", &counts.oom_kills);
-    let help = "Processes killed at the memory cap of instances that went on.";
+    let help = "Processes OOM-killed in instances that kept running.";
     count("worker_oom_kills_total", help, &counts.worker_oom_kills);
-    count("adoptions_total", "Running instances adopted at a start of the agent.", &counts.adoptions);
+    count("adoptions_total", "Running instances adopted at agent startup.", &counts.adoptions);
     count("reports_total", "Reports confirmed by the server.", &counts.reports);
-    count("link_errors_total", "Calls of the control plane that failed.", &counts.link_errors);
-    count("plans_refused_total", "Plans that were not taken.", &counts.plans_refused);
-    count("restarts_total", "Starts of instances that had ended by themselves.", &counts.restarts);
-    let help = "Probes without a good answer, of starting instances too.";
+    count("link_errors_total", "Failed control plane requests.", &counts.link_errors);
+    count("plans_refused_total", "Plans rejected.", &counts.plans_refused);
+    count("restarts_total", "Restarts of instances that exited unexpectedly.", &counts.restarts);
+    let help = "Failed probes, including those of starting instances.";
     count("probe_failures_total", help, &counts.probe_failures);
-    let help = "Tries to start an instance whose image was not to be had.";
+    let help = "Instance starts that failed because the image was unavailable.";
     count("image_failures_total", help, &counts.image_failures);
-    page.counter("pulls_total", "Images fetched, or tried to.", gauges.pulls.started);
-    page.counter("pull_failures_total", "Images that could not be fetched.", gauges.pulls.failed);
+    page.counter("pulls_total", "Image pulls attempted.", gauges.pulls.started);
+    page.counter("pull_failures_total", "Image pulls that failed.", gauges.pulls.failed);
     let resolves = gauges.resolver.report.is_some() && gauges.resolver.trouble.is_none();
-    page.gauge("resolver_up", "1 while instances can resolve names, as far as is known.", u8::from(resolves));
+    page.gauge("resolver_up", "1 while the DNS resolver for instances is healthy.", u8::from(resolves));
     if let Some(report) = &gauges.resolver.report {
-        let help = "Questions of instances since the resolver began.";
+        let help = "DNS queries from instances since the resolver started.";
         page.counter("resolver_questions_total", help, report.asked);
-        let help = "Such questions that no nameserver of the host answered.";
+        let help = "DNS queries that no upstream nameserver answered.";
         page.counter("resolver_unanswered_total", help, report.silent);
-        page.counter("resolver_refused_total", "Such questions over a bound.", report.refused);
+        page.counter("resolver_refused_total", "DNS queries refused by a limit.", report.refused);
     }
-    let help = "Starts of the resolver because it had ended.";
+    let help = "Restarts of the DNS resolver after it exited.";
     page.counter("resolver_restarts_total", help, gauges.resolver_restarts);
-    let help =
-        "Starts of the relay of IPv4-only instances because it had ended; each has cut their connections.";
+    let help = "Restarts of the relay for IPv4-only instances; each drops their connections.";
     page.counter("relay_restarts_total", help, gauges.relay_restarts);
     if let Some(Space { free, total }) = gauges.space {
         page.gauge("disk_free_bytes", "Free space of the data directory's file system.", free);
         page.gauge("disk_size_bytes", "Size of the data directory's file system.", total);
     }
-    let help = "Since the control plane answered; since the start if it never did.";
+    let help = "Seconds since the last control plane response, or since startup if there was none.";
     page.gauge("control_age_seconds", help, format_args!("{:.3}", gauges.control_silent.as_secs_f64()));
     volumes(&mut page, &gauges);
     logs(&mut page, deliveries);
@@ -103,7 +103,7 @@ fn volumes(page: &mut Page, gauges: &Gauges) {
     let count = |wanted| (wanted, gauges.volumes.iter().filter(|found| name(found) == wanted).count());
     let metric = ("volumes", "gauge", "Volumes of the plan, by their condition.");
     page.by(metric, "condition", ["creating", "failed", "ready", "damaged"].map(count));
-    let help = "The sum of sizes of further volumes that would fit.";
+    let help = "Space available for new volumes.";
     page.gauge("volume_room_bytes", help, gauges.volume_room.bytes());
     for (name, help, count) in &gauges.volume_jobs {
         page.counter(name, help, count);
@@ -115,13 +115,13 @@ fn logs(page: &mut Page, deliveries: &[Arc<Delivery>]) {
     let mut add = |name, kind, help, value: fn(&Delivery) -> u64| {
         page.by((name, kind, help), "to", deliveries.iter().map(|of| (of.to.address(), value(of))));
     };
-    let help = "Lines of output that a receiver took.";
+    let help = "Log lines delivered to a receiver.";
     add("log_lines_delivered_total", "counter", help, |of| of.lines.load(Relaxed));
-    let help = "Lines that a receiver refused for good.";
+    let help = "Log lines permanently rejected by a receiver.";
     add("log_lines_refused_total", "counter", help, |of| of.refused.load(Relaxed));
-    let help = "Places where output was removed before a receiver took it.";
+    let help = "Gaps where log lines were removed before delivery.";
     add("log_gaps_total", "counter", help, |of| of.gaps.load(Relaxed));
-    let help = "Since when a receiver takes nothing though there is something.";
+    let help = "Seconds that delivery of pending lines to a receiver has been stalled.";
     add("log_stalled_seconds", "gauge", help, |of| match of.stalled.load(Relaxed) {
         0 => 0,
         since => SystemClock.now().since(Timestamp::from_ms(since)).as_ms() / 1000,
@@ -140,7 +140,7 @@ impl Metrics {
     pub(crate) async fn at(address: SocketAddr) -> Self {
         let listener = TcpListener::bind(address).await;
         if let Err(error) = &listener {
-            tracing::error!(%address, %error, "cannot serve metrics; trying again until it works");
+            tracing::error!(%address, %error, "cannot serve metrics; retrying");
         }
         Self { address, listener: listener.ok() }
     }
@@ -161,7 +161,7 @@ impl Metrics {
             tokio::time::sleep(backoff.next_wait()).await;
             bound = TcpListener::bind(self.address).await.ok();
             if bound.is_some() {
-                tracing::info!(address = %self.address, "metrics are served now");
+                tracing::info!(address = %self.address, "serving metrics");
             }
         };
         holdfast_rt::metrics::serve(listener, text).await;

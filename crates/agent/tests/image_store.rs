@@ -535,7 +535,7 @@ async fn full_disk_is_reported_and_unused_images_are_evicted() {
     drop(store.ensure(&two).await.expect("fits"));
     let error = store.ensure(&three).await.expect_err("does not fit");
     assert_eq!(error.reason(), Reason::DiskFull, "{error}");
-    assert!(error.kind == ImageErrorKind::DiskFull && error.to_string().contains("make space"), "{error}");
+    assert!(error.kind == ImageErrorKind::DiskFull && error.to_string().contains("free disk"), "{error}");
     for part in ["holdfast images", "need more than 3Mi", "left", "--data-dir"] {
         assert!(error.to_string().contains(part), "{error}");
     }

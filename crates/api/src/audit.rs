@@ -66,7 +66,7 @@ impl std::str::FromStr for AuditType {
 
 /// An unknown audit row type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is none of confirmed, refused, denied, executed, failed, abandoned, more and lost")]
+#[error("{0:?} must be one of confirmed, refused, denied, executed, failed, abandoned, more or lost")]
 pub struct UnknownAuditType(pub String);
 
 /// The audited request.

@@ -116,7 +116,7 @@ impl NodeClient {
 }
 
 impl Listed for CertificateRow {
-    const EMPTY: &'static str = "no certificates; a route with mode = \"http\" gets one by itself";
+    const EMPTY: &'static str = "no certificates; a route with mode = \"http\" gets one automatically";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Name", |row, _| Cell::text(&row.name)),
         ("State", |row, _| Cell::text(row.state.as_str())),

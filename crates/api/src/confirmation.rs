@@ -94,5 +94,5 @@ impl std::str::FromStr for ConfirmedBy {
 
 /// An unknown kind of confirmation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not who confirms: person or script")]
+#[error("{0:?} must be person or script")]
 pub struct UnknownConfirmedBy(pub String);

@@ -106,7 +106,7 @@ pub async fn next_frame<E: Display>(
         if let Some(&[kind, a, b, c, d]) = buffer.first_chunk() {
             let length = u32::from_be_bytes([a, b, c, d]) as usize;
             if kind > 3 || length > VOLUME_COPY_CHUNK_BYTES {
-                return Err("the stream is not in the frames of a copy".into());
+                return Err("invalid frame in the copy stream".into());
             }
             if buffer.len() >= 5 + length {
                 let content = buffer.split_to(5 + length).freeze().slice(5..);
@@ -121,8 +121,8 @@ pub async fn next_frame<E: Display>(
         }
         match timeout(limits::VOLUME_COPY_STALL.into(), bytes.next()).await {
             Ok(Some(piece)) => buffer.extend_from_slice(&piece.map_err(|error| error.to_string())?),
-            Ok(None) => return Err("the stream broke off before its end".into()),
-            Err(_) => return Err(format!("nothing came for {}", limits::VOLUME_COPY_STALL)),
+            Ok(None) => return Err("the stream ended unexpectedly".into()),
+            Err(_) => return Err(format!("no data received for {}", limits::VOLUME_COPY_STALL)),
         }
     }
 }
@@ -248,7 +248,7 @@ impl NodeClient {
                 Wire::new(server, own.secret, limits::CLIENT_RESPONSE_TIMEOUT.into())
             }
             Some(server) => {
-                Err(ClientError::NotSent { server: server.clone(), why: "this node does not know it".into() })
+                Err(ClientError::NotSent { server: server.clone(), why: "unknown to this node".into() })
             }
         }
     }
@@ -295,7 +295,7 @@ mod tests {
         let whole = produce(|to| to.write_all(b"some bytes")).collect::<Vec<_>>().await.concat();
         assert_eq!(read(&whole).await, Ok(()));
         for length in 0..whole.len() {
-            assert_eq!(read(&whole[..length]).await, Err("the stream broke off before its end".into()));
+            assert_eq!(read(&whole[..length]).await, Err("the stream ended unexpectedly".into()));
         }
     }
 

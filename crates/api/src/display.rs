@@ -160,8 +160,8 @@ fn replaced(key: &ConfigKey, before: Side<'_>, after: Side<'_>) -> Vec<String> {
     let mut text = vec![format!("  ~ {key}{kinds}")];
     text.extend(changed(&before.lines(), &after.lines()));
     text.extend(match (before.is_ended(), after.is_ended()) {
-        (true, false) => Some("      ! without the line break at its end".to_owned()),
-        (false, true) => Some("      ! with a line break at its end".to_owned()),
+        (true, false) => Some("      ! trailing newline removed".to_owned()),
+        (false, true) => Some("      ! trailing newline added".to_owned()),
         _ => None,
     });
     text
@@ -203,7 +203,7 @@ fn changed(before: &[String], after: &[String]) -> Vec<String> {
         let around = &script[at.saturating_sub(AROUND)..script.len().min(at + AROUND + 1)];
         around.iter().any(|(sign, _)| *sign != ' ')
     };
-    let as_before = |lines: usize| (lines > 0).then(|| format!("      … {lines} lines as they were"));
+    let as_before = |lines: usize| (lines > 0).then(|| format!("      … {lines} unchanged lines"));
     let (mut text, mut left_out) = (Vec::new(), 0);
     for (at, (sign, line)) in script.iter().enumerate() {
         if is_near(at) {
@@ -234,13 +234,11 @@ fn three_way(change: &ChangeRow, row: &ThreeWayRow) -> Vec<String> {
     let (after, why) = match (&row.proposed, &row.inherited) {
         (PutBody::Set(body), _) => (Some(Side::from(body)), None),
         // The inherited value may have changed since.
-        (PutBody::Inherit, _) if is_published => (None, Some("what is inherited shows again".to_owned())),
+        (PutBody::Inherit, _) if is_published => (None, Some("the inherited value applies again".to_owned())),
         (PutBody::Inherit, Some(above)) => {
-            (Some(Side::from(above)), Some(format!("what {} has shows again", above.from)))
+            (Some(Side::from(above)), Some(format!("the value from {} applies again", above.from)))
         }
-        (PutBody::Delete | PutBody::Inherit, _) => {
-            (None, Some("nothing is inherited in its place".to_owned()))
-        }
+        (PutBody::Delete | PutBody::Inherit, _) => (None, Some("there is no inherited value".to_owned())),
     };
     let mut text = lines(&row.key, now.map(Side::from), after);
     text.extend(why.map(|why| format!("      {why}")));
@@ -319,13 +317,13 @@ mod tests {
       + y
         d
         e
-      … 1 lines as they were
+      … 1 unchanged lines
         g
         h
       - i
       + j";
         assert_eq!(told(Some(&before), Some(&after)), expected);
-        let expected = "  ~ db/pool\n      … 2 lines as they were\n      ! without the line break at its end";
+        let expected = "  ~ db/pool\n      … 2 unchanged lines\n      ! trailing newline removed";
         assert_eq!(told(Some(&text("a\nb\n")), Some(&text("a\nb"))), expected);
         assert!(told(Some(&text("a\nb\n")), Some(&text("a\r\nb\n"))).contains("- a\n      + a\r\n"));
     }
@@ -369,13 +367,13 @@ mod tests {
             difference(&serde_json::from_value(view).expect("a change")).join("\n")
         };
         let gone = "  - a (text)\n      - one\n      - two\n      ";
-        let nothing = format!("{gone}nothing is inherited in its place");
+        let nothing = format!("{gone}there is no inherited value");
         assert_eq!(told("in_review", "delete", Json::Null), nothing);
         assert_eq!(told("in_review", "inherit", Json::Null), nothing);
         let above = row(json!("one\n"), "shop");
-        let shows = "  ~ a\n        one\n      - two\n      what shop has shows again";
+        let shows = "  ~ a\n        one\n      - two\n      the value from shop applies again";
         assert_eq!(told("in_review", "inherit", above.clone()), shows);
-        assert_eq!(told("published", "inherit", above), format!("{gone}what is inherited shows again"));
+        assert_eq!(told("published", "inherit", above), format!("{gone}the inherited value applies again"));
     }
 
     #[test]

@@ -96,7 +96,7 @@ pub fn listen(address: SocketAddr) -> io::Result<LocalSocket> {
 pub(crate) fn check(socket: &Path) -> Result<(), String> {
     let found = look_at(socket)?;
     if found.uid() != 0 || !found.file_type().is_socket() {
-        return Err(format!("{} is no socket of root's", socket.display()));
+        return Err(format!("{} is not a socket owned by root", socket.display()));
     }
     socket.parent().map_or(Ok(()), check_directories)
 }
@@ -106,7 +106,7 @@ fn check_directories(dir: &Path) -> Result<(), String> {
     for dir in dir.ancestors() {
         let found = look_at(dir)?;
         if found.uid() != 0 || found.mode() & 0o022 != 0 {
-            return Err(format!("{} can be changed by other users than root", dir.display()));
+            return Err(format!("{} is writable by users other than root", dir.display()));
         }
     }
     Ok(())

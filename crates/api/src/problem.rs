@@ -110,7 +110,7 @@ codes! {
     /// The provider refused the login, or its identity claims are invalid.
     LoginRefused = "login_refused", 403, 3, "The provider refused the login";
     /// The provider authenticated the identity, but no user is linked to it.
-    LoginUnlinked = "login_unlinked", 403, 3, "No member belongs to this identity";
+    LoginUnlinked = "login_unlinked", 403, 3, "No user is linked to this identity";
     /// The provider is unreachable, or its response is invalid.
     ProviderUnavailable = "provider_unavailable", 503, 6, "The login provider is unavailable";
     /// The resource does not exist, or is not visible to this token.
@@ -148,7 +148,7 @@ codes! {
     /// A guarded act came without its token: it must be explained first.
     ConfirmationRequired = "confirmation_required", 428, 5, "Confirmation required";
     /// What the explanation showed has changed since.
-    ConfirmationStale = "confirmation_stale", 409, 5, "What was shown has changed";
+    ConfirmationStale = "confirmation_stale", 409, 5, "The preview is out of date";
     /// The token is wrong, used, expired, or bound to another caller or request.
     ConfirmationInvalid = "confirmation_invalid", 409, 5, "The confirmation is not valid";
     /// An invariant that the act overrides is not acknowledged as asked.
@@ -184,7 +184,7 @@ codes! {
     /// The server cannot take it now; it was certainly not executed.
     Unavailable = "unavailable", 503, 6, "Not available now";
     /// An invariant cannot be proven; `detail` names it. Nothing has changed.
-    Denied = "denied", 409, 5, "An invariant forbids it";
+    Denied = "denied", 409, 5, "Invariant violation";
     /// A majority of the members is unreachable, so the current state is unknown.
     NoQuorum = "no_quorum", 503, 6, "No quorum";
     /// It may or may not have been executed.

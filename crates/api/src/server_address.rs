@@ -28,7 +28,7 @@ use std::{
 };
 
 /// The text after the expected fingerprint in an error.
-pub(crate) const EXPECTED: &str = " is expected of it";
+pub(crate) const EXPECTED: &str = " is the pinned fingerprint";
 /// The prefix of a fingerprint.
 const KIND: &str = "sha256=";
 
@@ -107,12 +107,11 @@ impl FromStr for ServerAddress {
         };
         let plain = url.starts_with("http://");
         if plain && pin.is_some() {
-            return Err("a fingerprint is of a certificate, and http:// shows none: use https://".to_owned());
+            return Err("a certificate fingerprint cannot be used with http://: use https://".to_owned());
         }
         if plain && !is_loopback(host) {
             return Err(format!(
-                "http:// would show tokens to everybody between here and {host}: use https://, or a loopback \
-                 address"
+                "http:// would send tokens to {host} unencrypted: use https://, or a loopback address"
             ));
         }
         Ok(Self { url, pin })
@@ -186,7 +185,7 @@ impl ServerCertVerifier for Known {
         }
         let Some(authority) = others.iter().find(|other| Fingerprint::of(other) == self.pin) else {
             let shown = Fingerprint::of(others.last().unwrap_or(certificate));
-            return Err(Error::General(format!("it shows {shown}, and {}{EXPECTED}", self.pin)));
+            return Err(Error::General(format!("its certificate is {shown}, but {}{EXPECTED}", self.pin)));
         };
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
@@ -247,10 +246,10 @@ mod tests {
     fn rejects_url_with_credentials() {
         let pin = "ab".repeat(32);
         for (text, why) in [
-            ("http://10.0.0.5:7070", "would show tokens"),
-            ("http://holdfast.example", "would show tokens"),
-            ("http://127.0.0.1.example", "would show tokens"),
-            ("http://0.0.0.0:7070", "would show tokens"),
+            ("http://10.0.0.5:7070", "would send tokens"),
+            ("http://holdfast.example", "would send tokens"),
+            ("http://127.0.0.1.example", "would send tokens"),
+            ("http://0.0.0.0:7070", "would send tokens"),
             (&format!("http://127.0.0.1:7070#sha256={pin}"), "use https://"),
             ("https://10.0.0.5:7070#sha256=ab", "64 hexadecimal digits"),
             ("https://10.0.0.5:7070#", "64 hexadecimal digits"),

@@ -53,7 +53,7 @@ impl FromStr for TokenRole {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let known = Self::ALL.map(Self::as_str).join(", ");
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(format!("wants one of {known}"))
+        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(format!("expected one of {known}"))
     }
 }
 

@@ -128,7 +128,7 @@ pub struct PasswordChange {
 }
 
 impl Listed for PersonRow {
-    const EMPTY: &'static str = "no users; create one with: holdfast members create NAME --role ROLE";
+    const EMPTY: &'static str = "no users; create one with: holdfast users create NAME --role ROLE";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Name", |user, _| Cell::text(&user.name)),
         ("Role", |user, _| Cell::text(user.role)),

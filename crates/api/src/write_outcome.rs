@@ -97,7 +97,7 @@ impl ClientError {
     pub fn starts_server(&self) -> String {
         let Self::NotSent { server, why } = self else { return "the same command".to_owned() };
         if self.is_of_clocks() {
-            return "timedatectl (here and there: it tells which clock is not synchronized)".to_owned();
+            return "timedatectl (here and on the server, to find the unsynchronized clock)".to_owned();
         }
         let address = server.strip_prefix("http://").and_then(|address| address.parse::<SocketAddr>().ok());
         match address.filter(|address| address.ip().is_loopback()) {
@@ -145,12 +145,12 @@ fn executed(state: RequestState) -> Result<RequestState, Box<Problem>> {
     match state.state {
         RequestVerdict::Executed => Ok(state),
         RequestVerdict::Refused => {
-            refused(state.code.unwrap_or(Code::Conflict), format!("the log says: refused: {reason}"))
+            refused(state.code.unwrap_or(Code::Conflict), format!("the request was refused: {reason}"))
         }
-        RequestVerdict::Voided => refused(Code::RequestVoided, format!("the log says: voided: {reason}")),
+        RequestVerdict::Voided => refused(Code::RequestVoided, format!("the request was voided: {reason}")),
         RequestVerdict::Expired | RequestVerdict::NotSeen => {
             let what =
-                format!("request {id} is behind the log's horizon, and what became of it is no longer known");
+                format!("request {id} is older than the log's horizon, so its outcome is no longer known");
             let problem = Problem::new(Code::UnknownOutcome, what).with_request(id);
             Err(Box::new(problem.with_hint("holdfast status")))
         }

@@ -194,7 +194,7 @@ impl Trail {
         let mut all = Vec::new();
         for found in store.list(LOG).await? {
             let (before, last) = span(&found.name)
-                .ok_or_else(|| store.damaged(&found.name, 0, "it is not named like a part of a log"))?;
+                .ok_or_else(|| store.damaged(&found.name, 0, "invalid name for a log part"))?;
             all.push((before, last, found.name));
         }
         Ok(Self { all, head })
@@ -276,7 +276,7 @@ async fn fetch(store: &Store, key: &Key, cluster: &str, name: &str) -> Result<(P
         .map_err(|error| store.unopened(name, error, key.id()))?;
     let part = Part::read(content).map_err(|why| store.damaged(name, 0, why))?;
     if span(name) != Some((part.before.index, part.end.index)) {
-        return Err(store.damaged(name, 0, "it holds other entries than its name says"));
+        return Err(store.damaged(name, 0, "its entries do not match its name"));
     }
     Ok((part, bytes.len() as u64))
 }

@@ -131,10 +131,10 @@ fn unseal(
 ) -> Result<Bytes, OpenError> {
     let damaged = |offset: usize, why| Err(OpenError::Damaged { offset: offset as u64, why });
     if sealed.len() < SHORTEST {
-        return damaged(sealed.len(), "it is cut short");
+        return damaged(sealed.len(), "it is truncated");
     }
     match key_of(sealed) {
-        None => return damaged(0, "it does not begin like a sealed object"),
+        None => return damaged(0, "not an encrypted backup object"),
         Some(found) if found != key.id() => return Err(OpenError::OtherKey(found)),
         Some(_) => {}
     }
@@ -147,13 +147,13 @@ fn unseal(
         let start = packed.len();
         packed.extend_from_slice(sealed);
         let Some(plain) = each(&cipher, number, last, &mut packed[start..]) else {
-            return damaged(offset, "what stands there is not what was sealed, or not all of it");
+            return damaged(offset, "decryption failed: the data is modified or incomplete");
         };
         packed.truncate(start + plain);
     }
     match zstd::bulk::decompress(&packed, limit) {
         Ok(content) => Ok(content.into()),
-        Err(_) => damaged(0, "it opens, but does not unpack"),
+        Err(_) => damaged(0, "decompression failed"),
     }
 }
 
@@ -203,7 +203,7 @@ mod tests {
             opened(&swapped),
             Err(OpenError::Damaged {
                 offset: HEADER as u64,
-                why: "what stands there is not what was sealed, or not all of it"
+                why: "decryption failed: the data is modified or incomplete"
             })
         );
     }

@@ -53,7 +53,7 @@ pub enum KeyError {
         path: PathBuf,
     },
     /// The command did not run, or ended badly.
-    #[error("the command that gives the key, `{command}`, {why}")]
+    #[error("the key command `{command}` {why}")]
     Command {
         /// The program.
         command: String,
@@ -61,7 +61,7 @@ pub enum KeyError {
         why: String,
     },
     /// What was read is no key.
-    #[error("what {place} gives is no key: 32 bytes as base64 are one, as from `openssl rand -base64 32`")]
+    #[error("invalid key from {place}: expected 32 bytes in base64, as from `openssl rand -base64 32`")]
     NoKey {
         /// Where it was read.
         place: String,
@@ -155,7 +155,7 @@ pub async fn text_of_command(program: &str, arguments: &[String]) -> Result<Vec<
     let failed = |why: String| KeyError::Command { command: program.into(), why };
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().map_err(|error| failed(format!("does not run: {error}")))?;
+    let mut child = command.spawn().map_err(|error| failed(format!("cannot be started: {error}")))?;
     let output = child.stdout.take().expect("it was asked for");
     let run = async {
         let mut text = Vec::new();
@@ -163,8 +163,8 @@ pub async fn text_of_command(program: &str, arguments: &[String]) -> Result<Vec<
         Ok::<_, io::Error>((text, child.wait().await?))
     };
     match tokio::time::timeout(KEY_COMMAND_TIMEOUT.into(), run).await {
-        Err(_) => Err(failed(format!("took longer than {}", KEY_COMMAND_TIMEOUT))),
-        Ok(Err(error)) => Err(failed(format!("cannot be listened to: {error}"))),
+        Err(_) => Err(failed(format!("timed out after {}", KEY_COMMAND_TIMEOUT))),
+        Ok(Err(error)) => Err(failed(format!("failed while its output was read: {error}"))),
         Ok(Ok((_, status))) if !status.success() => Err(failed(format!("failed: {status}"))),
         Ok(Ok((text, _))) => Ok(text),
     }

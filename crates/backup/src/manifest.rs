@@ -69,7 +69,7 @@ impl fmt::Debug for Id {
 
 /// What is no name of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no name of a backup; `cluster backup --list` shows them")]
+#[error("invalid backup name {0:?}; `cluster backup --list` lists backups")]
 pub struct IdError(String);
 
 impl FromStr for Id {
@@ -125,7 +125,7 @@ impl Serialize for Digest {
 impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
-        let wrong = || serde::de::Error::custom("32 bytes in hexadecimal are wanted");
+        let wrong = || serde::de::Error::custom("expected 32 bytes in hexadecimal");
         let mut out = [0; 32];
         if text.len() != 64 || !text.is_ascii() {
             return Err(wrong());
@@ -205,13 +205,13 @@ impl Object {
         let name = self.name();
         let bytes = store.get(&name, BACKUP_OBJECT_BYTES).await?;
         if bytes.len() as u64 != self.stored {
-            let why = format!("it has {} bytes where {} were written", bytes.len(), self.stored);
+            let why = format!("it has {} bytes, expected {}", bytes.len(), self.stored);
             return Err(store.damaged(&name, bytes.len() as u64, why));
         }
         let content = encryption::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_OBJECT_BYTES)
             .map_err(|error| store.unopened(&name, error, key.id()))?;
         if content.len() as u64 != self.plain || sha256(&content) != self.sha256.0 {
-            return Err(store.damaged(&name, 0, "it is not what the manifest says"));
+            return Err(store.damaged(&name, 0, "it does not match the manifest"));
         }
         Ok(content)
     }
@@ -285,11 +285,11 @@ impl Manifest {
         struct Version {
             version: u32,
         }
-        let unread =
-            |error: serde_json::Error| store.damaged(&name, 0, format!("it is no manifest: {error}"));
+        let unread = |error: serde_json::Error| store.damaged(&name, 0, format!("invalid manifest: {error}"));
         let found: Version = serde_json::from_slice(&text).map_err(unread)?;
         if found.version != VERSION {
-            let why = format!("it is of version {}, and this program knows {VERSION}", found.version);
+            let why =
+                format!("unsupported manifest version {} (this program supports {VERSION})", found.version);
             return Err(store.damaged(&name, 0, why));
         }
         let manifest: Self = serde_json::from_slice(&text).map_err(unread)?;
@@ -399,7 +399,7 @@ pub async fn list(store: &Store) -> Result<Vec<Listed>, ObjectError> {
     let listed = |Found { name, bytes, written }: Found| {
         let id = name.strip_prefix(MANIFESTS).and_then(|name| name.strip_prefix('/'));
         let id = id.and_then(|id| id.parse().ok());
-        let id = id.ok_or_else(|| store.damaged(&name, 0, "it is not named like a backup"))?;
+        let id = id.ok_or_else(|| store.damaged(&name, 0, "invalid backup name"))?;
         Ok(Listed { id, manifest_bytes: bytes, written })
     };
     let mut all: Vec<Listed> =

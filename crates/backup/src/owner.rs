@@ -56,9 +56,9 @@ impl Store {
         let (text, since) = self.get_dated(name, BYTES).await?;
         let text = std::str::from_utf8(&text).ok().and_then(|text| text.strip_prefix(TITLE));
         let cluster = text.and_then(|text| text.strip_prefix("cluster ")?.strip_suffix('\n'));
-        let cluster = cluster.map(str::to_owned).ok_or_else(|| {
-            self.damaged(name, 0, "it does not say whose backups these are, or a newer holdfast wrote it")
-        })?;
+        let cluster = cluster
+            .map(str::to_owned)
+            .ok_or_else(|| self.damaged(name, 0, "it names no owner, or a newer holdfast wrote it"))?;
         Ok(Owner { cluster, since })
     }
 
@@ -181,7 +181,7 @@ impl Store {
         if self.remove(claim).await.is_err()
             && let Err(error) = self.put(claim, bytes::Bytes::new(), Put::Over).await
         {
-            tracing::warn!(%error, "a claim to a place for backups could not be taken back");
+            tracing::warn!(%error, "cannot release the claim on the backup destination");
         }
     }
 }

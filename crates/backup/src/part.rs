@@ -60,7 +60,7 @@ impl Part {
     /// Decodes a part. Only its header is read, and the entries are not verified.
     pub(crate) fn read(content: Bytes) -> Result<Self, &'static str> {
         if content.len() < HEADER || content[..8] != *MAGIC {
-            return Err("it does not begin like a part of a log");
+            return Err("not a log part");
         }
         let head = |at: usize| {
             Head::from_bytes(content[at..at + Head::BYTES].try_into().expect("a range as long as a head"))
@@ -93,12 +93,12 @@ impl Part {
             if !reached && head.index == from.index {
                 reached = true;
                 if head != from {
-                    return Err((offset, "its history is not the one of the parts before it".into()));
+                    return Err((offset, "its history does not match the preceding parts".into()));
                 }
             }
         }
         if head != self.end {
-            return Err((self.content.len() as u64, "it does not end where it says".into()));
+            return Err((self.content.len() as u64, "it does not end at its declared last entry".into()));
         }
         Ok(head)
     }

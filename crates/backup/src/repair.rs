@@ -171,7 +171,7 @@ fn only(store: &Store, key: &Key, all: &[Surveyed]) -> Result<String, RepairErro
             given: key.id(),
         }
         .into()),
-        ([], Some(damaged)) => Err(store.damaged(&damaged.id.object(), 0, "it does not open").into()),
+        ([], Some(damaged)) => Err(store.damaged(&damaged.id.object(), 0, "it cannot be decrypted").into()),
         _ => {
             let clusters = clusters.into_iter().map(|(of, since)| format!("{of} (since {since})")).collect();
             Err(RepairError::Several { store: store.to_string(), clusters })

@@ -50,7 +50,8 @@ pub enum RestoreError {
     Backup(#[from] VerifyError),
     /// The backup or the archive is damaged after this event.
     #[error(
-        "everything up to event {reached} can be restored, by asking for that event; what comes after cannot be read"
+        "everything up to event {reached} can be restored, by asking for that event; later events cannot be \
+         read"
     )]
     Broken {
         /// The last event before what cannot be read.
@@ -69,7 +70,8 @@ pub enum RestoreError {
     },
     /// The new cluster has the identity of the old one.
     #[error(
-        "the restored log must not be called {cluster} again: members of the old one would take it for theirs"
+        "the restored log must not reuse the cluster ID {cluster}: members of the old cluster would mistake \
+         it for theirs"
     )]
     SameCluster {
         /// The identity of the old one.
@@ -80,14 +82,15 @@ pub enum RestoreError {
     New(#[from] NewLogError),
     /// What was written is not what was read.
     #[error(
-        "what was written reads back otherwise, though every entry chains; the memory or the disk of this machine is at fault"
+        "the restored log differs from what was written, though its hash chain is valid; the memory or the \
+         disk of this machine is faulty"
     )]
     Differs,
     /// What was written does not open as a log.
-    #[error("what was restored does not open as a log")]
+    #[error("cannot open the restored log")]
     Open(#[from] OpenError),
     /// What was restored does not read.
-    #[error("what was restored cannot be read")]
+    #[error("cannot read the restored log")]
     Read(#[from] ReadError),
     /// The directory of the drill cannot be created or removed.
     #[error("cannot use {} for a drill", dir.display())]
@@ -100,7 +103,8 @@ pub enum RestoreError {
     },
     /// There is not enough space for a drill.
     #[error(
-        "{} has {free} free, and a drill leaves {}: give it another directory", dir.display(), DRILL_MIN_FREE_BYTES
+        "{} has {free} free, and a drill must leave {} free: use another directory",
+        dir.display(), DRILL_MIN_FREE_BYTES
     )]
     NoRoom {
         /// Where it restores to.

@@ -72,9 +72,9 @@ pub enum ObjectError {
     },
     /// The store belonged to this cluster until another one took it over.
     #[error(
-        "another cluster has taken {store}: it is marked as the place of cluster {owner} (since {since}), and \
-         holds backups of this one, {asked}. Give the other cluster another place, and take this one back: \
-         holdfast cluster repair-backups"
+        "another cluster has taken {store}: it is marked as owned by cluster {owner} (since {since}), but \
+         holds backups of this one, {asked}. Give the other cluster another destination, then reclaim this \
+         one: holdfast cluster repair-backups"
     )]
     Overtaken {
         /// Where.
@@ -88,8 +88,8 @@ pub enum ObjectError {
     },
     /// The store contains backups of several clusters.
     #[error(
-        "two clusters have used {store}: it is marked as the place of cluster {owner}, and {object} is \
-         {other}. Stop the backups of one, and part them: holdfast cluster repair-backups"
+        "two clusters have used {store}: it is marked as owned by cluster {owner}, and {object} is {other}. \
+         Stop the backups of one, then separate them: holdfast cluster repair-backups"
     )]
     Mixed {
         /// Where.
@@ -116,7 +116,7 @@ pub enum ObjectError {
         since: Timestamp,
     },
     /// It is there already.
-    #[error("{object} is in {store} already")]
+    #[error("{object} already exists in {store}")]
     Exists {
         /// Where.
         store: String,
@@ -289,11 +289,7 @@ impl Store {
         let found = self.inner.get(&self.at(name)).await.map_err(self.failed(name))?;
         let (bytes, written) = (found.meta.size, written(&found.meta));
         if bytes > limit as u64 {
-            return Err(self.damaged(
-                name,
-                limit as u64,
-                format!("it has {bytes} bytes, more than it can have"),
-            ));
+            return Err(self.damaged(name, limit as u64, format!("object too large: {bytes} bytes")));
         }
         let bytes = found.bytes().await.map_err(self.failed(name))?;
         self.pace(bytes.len()).await;

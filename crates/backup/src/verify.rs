@@ -123,7 +123,7 @@ pub(crate) async fn objects(store: &Store, key: &Key, manifest: &Manifest) -> Re
         let name = run.object.name();
         let part = Part::read(content).map_err(|why| store.damaged(&name, 0, why))?;
         if part.end != run.end.head() {
-            return Err(store.damaged(&name, 0, "it ends elsewhere than the manifest says").into());
+            return Err(store.damaged(&name, 0, "its end does not match the manifest").into());
         }
         head = part::check(store, &name, part, head).await?;
     }

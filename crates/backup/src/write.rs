@@ -56,7 +56,10 @@ pub enum BackupError {
     #[error(transparent)]
     Object(#[from] ObjectError),
     /// What was written is not right.
-    #[error("the backup was written, but does not verify, and so does not count; make it anew without reuse")]
+    #[error(
+        "the backup was written but failed verification, so it does not count; create a new one without \
+        reuse"
+    )]
     Verify(#[from] VerifyError),
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn read(
     let unsound = |why: String| BootstrapError::Unsound { path: path.to_owned(), why };
     let size = disk.open_read(path)?.size()?;
     if size > CONFIG_BOOTSTRAP_BYTES {
-        return Err(unsound(format!("it has {size} bytes; {} is the most", CONFIG_BOOTSTRAP_BYTES)));
+        return Err(unsound(format!("too large: {size} bytes (maximum {})", CONFIG_BOOTSTRAP_BYTES)));
     }
     let bytes = disk.read(path)?;
     let text = std::str::from_utf8(&bytes).map_err(|error| unsound(error.to_string()))?;
@@ -124,7 +124,7 @@ mod tests {
             ("b.toml", "a = 1\nb = \n", "line 2"),
             ("b.json", r#"{"a b": 1}"#, "a b"),
             ("b.json", "[1]", "not an object"),
-            ("b.json", r#"{"a": 1, "b": [123456789012345678901]}"#, "b: a whole number in it is longer"),
+            ("b.json", r#"{"a": 1, "b": [123456789012345678901]}"#, "b: it contains an integer longer"),
         ] {
             let error = said(name, text).expect_err(text);
             assert!(error.contains(why) && error.contains(name), "{text}: {error}");

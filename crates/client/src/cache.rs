@@ -94,7 +94,7 @@ impl Cache {
             Err(error) => return Err(error),
         };
         let read = if size > limits::CONFIG_CACHE_BYTES {
-            Err(format!("it has {size} bytes"))
+            Err(format!("too large: {size} bytes"))
         } else {
             self.decode(&self.disk.read(&self.path)?)
         };
@@ -114,7 +114,7 @@ impl Cache {
         // If another program has the lock, it rewrites the file; this one just must not use it.
         let moved = self.take_lock() && self.disk.rename(&self.path, &aside).is_ok();
         let kept = if moved { format!("; it is kept as {}", aside.display()) } else { String::new() };
-        tracing::warn!("the copy of configuration {} is not used: {why}{kept}", self.path.display());
+        tracing::warn!("ignoring the configuration cache {}: {why}{kept}", self.path.display());
     }
 
     fn take_lock(&mut self) -> bool {
@@ -126,18 +126,18 @@ impl Cache {
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<(Document, Timestamp), String> {
-        let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("it has no first line")?;
+        let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("missing header")?;
         let (head, body) = (&bytes[..end], &bytes[end + 1..]);
         let sum = std::str::from_utf8(head).ok().and_then(|head| head.strip_prefix(MAGIC));
-        let sum = sum.ok_or("it does not begin as a copy of configuration does")?;
+        let sum = sum.ok_or("not a configuration cache file")?;
         if sum != digits(body) {
-            return Err("its checksum is another".to_owned());
+            return Err("checksum mismatch".to_owned());
         }
         let stored: Stored = serde_json::from_slice(body).map_err(|error| error.to_string())?;
         let Stored { org, namespace, prefix, log, epoch, event, release, confirmed, values } = stored;
         let of = Of { org, namespace, prefix };
         if of != self.of {
-            return Err(format!("it is of {} in {}", of.namespace, of.org));
+            return Err(format!("it belongs to {} in {}", of.namespace, of.org));
         }
         let values = values.into_iter().map(|row| (row.key.clone(), row)).collect();
         Ok((Document { log: log.into(), epoch, event, release, values }, confirmed))

@@ -128,7 +128,7 @@ impl Client {
         let (document, source, since) = match (found, read()) {
             (Found::Copy { document, confirmed }, bootstrap) => {
                 if let Some(Err(error)) = bootstrap {
-                    tracing::warn!(%error, "there is a copy, so it is not needed now");
+                    tracing::warn!(%error, "ignored because the configuration is cached");
                 }
                 // A clock that was set back must not make the values look fresher.
                 (document, Source::Cached { since: confirmed.min(now) }, confirmed.min(now))
@@ -230,7 +230,7 @@ fn cached(settings: &Settings, disk: &Arc<dyn Disk>) -> (Option<Arc<Mutex<Cache>
         Ok((Some(Arc::new(Mutex::new(cache))), found))
     });
     opened.unwrap_or_else(|error| {
-        tracing::warn!(%error, "no copy of configuration is kept on disk");
+        tracing::warn!(%error, "configuration is not cached on disk");
         (None, Found::Nothing)
     })
 }
@@ -276,8 +276,8 @@ impl CacheWriter {
             Ok(Ok(_)) => {
                 self.kept = (known.document.log.clone(), reached, since);
             }
-            Ok(Err(error)) => tracing::warn!(%error, "the copy of configuration on disk stays as it was"),
-            Err(gone) => tracing::warn!(%gone, "the copy of configuration on disk stays as it was"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot update the configuration cache"),
+            Err(gone) => tracing::warn!(%gone, "cannot update the configuration cache"),
         }
         // Changes within this time are written together.
         if note > DurationMs::from_ms(0) {

@@ -53,17 +53,17 @@ pub(crate) struct Follower {
 enum FollowError {
     #[error(transparent)]
     Call(#[from] ClientError),
-    #[error("it did not answer within {}", limits::CONFIG_RESPONSE_TIMEOUT)]
+    #[error("the server did not answer within {}", limits::CONFIG_RESPONSE_TIMEOUT)]
     Slow,
-    #[error("it ended the stream")]
+    #[error("the server closed the stream")]
     Ended,
-    #[error("it lags behind what is known already")]
+    #[error("the server is behind this client's cached version")]
     Behind,
-    #[error("it is cut off from the other servers, which may know more")]
+    #[error("the server is cut off from the other servers and may be out of date")]
     CutOff,
-    #[error("the namespace was deleted; what it had is kept here")]
+    #[error("the namespace was deleted; keeping its last values")]
     Deleted,
-    #[error("it tells of more keys than a namespace can have")]
+    #[error("the server sent more keys than a namespace can have")]
     TooMany,
 }
 
@@ -211,12 +211,12 @@ impl Follower {
                         Ok(never) => match never {},
                     };
                     let server = self.servers[place].name();
-                    tracing::debug!(server, %lost, "configuration is not followed here any more");
+                    tracing::debug!(server, %lost, "stopped watching configuration on this server");
                     self.failed_attempts += 1;
                     // Usually another server takes over at once, which is not worth reporting.
                     if self.failed_attempts == self.servers.len() + 1 {
                         let namespace = &self.namespace;
-                        tracing::warn!(%namespace, server, %lost, "no server tells of changes of configuration");
+                        tracing::warn!(%namespace, server, %lost, "cannot watch configuration on any server");
                     }
                     let refusal = match &lost {
                         FollowError::Call(ClientError::Problem(problem)) if is_refusal(problem) => {
@@ -256,13 +256,14 @@ impl Follower {
         self.page(&*server, Wait::No).await?;
         self.selector.succeeded(place);
         if std::mem::take(&mut self.failed_attempts) > self.servers.len() {
-            tracing::info!(namespace = %self.namespace, "changes of configuration arrive again");
+            tracing::info!(namespace = %self.namespace, "configuration watch resumed");
         }
         if self.selector.transport(place) == Transport::Stream {
             let began = Instant::now();
             let (brought, lost) = self.stream(&*server).await;
             if !was_let_through(brought, &lost, began.elapsed()) {
-                tracing::info!(server = server.name(), %lost, "no stream comes through from here; it is polled");
+                tracing::info!(server = server.name(), %lost,
+                    "streaming from this server does not work; falling back to polling");
                 self.selector.set_transport(place, Transport::Poll);
             }
             return Err(lost);

@@ -23,13 +23,13 @@ pub struct Answer<T> {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// Nothing is known yet.
-    #[error("no server has answered yet, and there is no copy of the configuration and no bootstrap file")]
+    #[error("no server has answered yet, and there is no cached configuration and no bootstrap file")]
     Nothing,
     /// There is no such value.
     #[error("{0} has no value")]
     Missing(String),
     /// The value does not have the requested type.
-    #[error("{key} is not what the program wants: {source}")]
+    #[error("{key} has an unexpected type or value: {source}")]
     Unfit {
         /// Which key, or the beginning of several.
         key: String,

@@ -196,7 +196,7 @@ fn name_field(action: &Action, form: &FormData, problem: Problem) -> Problem {
     let (Some(why), Some(field)) = (why, field) else { return problem };
     let expected = why.rsplit_once(", expected ").map_or("", |(_, expected)| expected);
     let detail = if ["u8", "u32", "u64"].contains(&expected) {
-        format!("{field}: {:?} is not a number that it can be", form.get(&field))
+        format!("{field}: {:?} is not a valid number for this field", form.get(&field))
     } else {
         format!("{field}: {why}")
     };
@@ -237,14 +237,14 @@ mod tests {
                 "\"many\"",
                 "replicas",
                 number("many"),
-                "replicas: \"many\" is not a number that it can be",
+                "replicas: \"many\" is not a valid number for this field",
             ),
             (
                 "set-rules",
                 "\"two\"",
                 "approvals",
                 number("two"),
-                "approvals: \"two\" is not a number that it can be",
+                "approvals: \"two\" is not a valid number for this field",
             ),
         ] {
             let column = action(key).request_body(&form).to_string().find(typed).expect(typed) + typed.len();

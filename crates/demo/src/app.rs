@@ -81,7 +81,7 @@ fn main() -> ExitCode {
         stopping,
     });
     if app.broken.as_deref() == Some("exit") {
-        eprintln!("demo-app {}: this version is broken on purpose and ends at start", app.version);
+        eprintln!("demo-app {}: this version is broken on purpose and exits at start", app.version);
         return ExitCode::FAILURE;
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {

@@ -188,7 +188,7 @@ impl Scenario {
         self.site.spread()?;
         // From here on without the database, which the instance on h1 cannot reach in the next phase.
         let tally = self.site.start_load("/")?;
-        let why = "nothing that serves needs the server";
+        let why = "serving traffic does not need the server";
         self.summary.add("the control plane is cut from a host", &tally, 0, why.to_owned());
         Ok(())
     }

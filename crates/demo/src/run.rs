@@ -33,11 +33,11 @@ fn main() -> ExitCode {
     };
     match result {
         Ok(complaints) if complaints.is_empty() => {
-            println!("\nthe demo holds");
+            println!("\nthe demo passed");
             ExitCode::SUCCESS
         }
         Ok(complaints) => {
-            println!("\nthe demo does not hold:\n  {}", complaints.join("\n  "));
+            println!("\nthe demo failed:\n  {}", complaints.join("\n  "));
             ExitCode::FAILURE
         }
         Err(failure) => {

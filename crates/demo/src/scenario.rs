@@ -177,15 +177,14 @@ impl Scenario {
     }
 
     fn serve(&mut self) -> Outcome {
-        say(
-            "requests through the edge, by HTTPS, by server name and by port, on new and on lasting connections",
-        );
+        say("requests through the edge, by HTTPS, by server name and by port, on new and on keep-alive \
+             connections");
         sleep(Duration::from_secs(4));
-        self.record("requests by server name and by port", 0, "nothing is being done to the platform")
+        self.record("requests by server name and by port", 0, "the platform is idle")
     }
 
     fn deploy_broken(&mut self) -> Outcome {
-        say("deploy v3, which ends at start");
+        say("deploy v3, which exits at start");
         let output = self.platform.apply(&self.manifest("v3"))?;
         let text = format!("{}{}", output.stdout, output.stderr);
         println!("{}", indent(&text));
@@ -202,7 +201,7 @@ impl Scenario {
         println!("{}", indent(&receipt.stdout));
         self.only("v1")?;
         self.converged()?;
-        self.record("roll back to v1", 0, "a roll back is a rolling deploy")
+        self.record("roll back to v1", 0, "a rollback is a rolling deploy")
     }
 
     fn kill_instance(&mut self) -> Outcome {
@@ -215,12 +214,12 @@ impl Scenario {
     }
 
     fn eat_memory(&mut self) -> Outcome {
-        say("an instance eats memory until the kernel ends it at its cap of 64Mi");
+        say("an instance allocates memory until the kernel kills it at its limit of 64Mi");
         let before = self.platform.metrics()?;
         let running = self.instances();
         let answer = get_blocking(&self.routes.tcp, "/eat", Duration::from_secs(5))?;
         println!("   {}", String::from_utf8_lossy(&answer.body).trim());
-        let victim = wait_for("the eater to be ended", SOON, || {
+        let victim = wait_for("the instance to be OOM-killed", SOON, || {
             running.iter().find(|running| !running.main().runs()).cloned()
         })?;
         let named = wait_for("the reason oom_killed in the events", SOON, || {
@@ -229,10 +228,10 @@ impl Scenario {
             Some(line.contains(&victim.instance))
         })?;
         if !named {
-            return Err(Failure(format!("oom_killed was not said of {}", victim.instance)));
+            return Err(Failure(format!("oom_killed was not reported for {}", victim.instance)));
         }
-        println!("   {} is named oom_killed", victim.instance);
-        self.comes_back(&victim, &before, "an eater of memory is ended at its cap")
+        println!("   {} is reported as oom_killed", victim.instance);
+        self.comes_back(&victim, &before, "an instance is OOM-killed at its limit")
     }
 
     fn victim(&self, fits: impl Fn(&Running) -> bool) -> Outcome<Running> {
@@ -278,7 +277,7 @@ impl Scenario {
         let pids: Vec<u32> = before.iter().map(|running| running.main().pid).collect();
         println!("   the instances are the same processes as before: {pids:?}");
         let name = format!("no server for {seconds} s, and its restart");
-        self.record(&name, 0, "nothing that serves needs the server")
+        self.record(&name, 0, "serving traffic does not need the server")
     }
 
     fn cut_power(&mut self) -> Outcome {
@@ -318,7 +317,7 @@ impl Scenario {
         self.converged()?;
         let rebuilt = self.platform.cli(&["views", "rebuild", "--json"])?.executed()?.json()?;
         self.summary.add_views(&rebuilt);
-        self.record("server back, views rebuilt", 0, "reading the log again touches nothing that serves")
+        self.record("server back, views rebuilt", 0, "replaying the log does not affect traffic")
     }
 
     fn explain(&mut self) -> Outcome {

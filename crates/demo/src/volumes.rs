@@ -29,7 +29,7 @@ pub fn run(binary: &Path, dir: &Path, summary: &mut Summary) -> Outcome {
     let numbers = site.deploy(DATABASE)?;
     let mut chapter = Chapter { numbers, site, summary };
     chapter.show(&["list"])?;
-    chapter.record("volume: PostgreSQL takes numbers", "nothing is being done to it")?;
+    chapter.record("volume: PostgreSQL takes numbers", "no faults are injected")?;
     chapter.redeploy()?;
     chapter.kill()?;
     chapter.cut_power()?;
@@ -112,11 +112,11 @@ impl Chapter<'_> {
         self.site.wait_state(APP, "data", "in_use")?;
         self.show(&["snapshot", "data"])?;
         self.record("volume: snapshot", "writers wait for a moment")?;
-        say("a backup, and its proof: it is restored aside and checked");
+        say("a backup, verified by a test restore");
         self.show(&["backup", "data"])?;
         self.show(&["verify", "data"])?;
         self.show(&["show", "data"])?;
-        self.record("volume: backup and its proof", "both read a snapshot")
+        self.record("volume: backup and test restore", "both read a snapshot")
     }
 
     /// Returns the id of the old volume.

@@ -39,7 +39,7 @@ impl Confirmed {
     pub(crate) fn check(&self) -> Result<(), Rejection> {
         let characters = |text: &String| text.chars().count();
         at_most("characters of a reason", characters(&self.reason), limits::REASON_CHARS)?;
-        at_most("acknowledgements of one act", self.acknowledged.len(), limits::ACKNOWLEDGEMENTS)?;
+        at_most("acknowledgements of one action", self.acknowledged.len(), limits::ACKNOWLEDGEMENTS)?;
         let longest = self.acknowledged.iter().map(characters).max().unwrap_or(0);
         at_most("characters of an acknowledgement", longest, limits::ACKNOWLEDGEMENT_CHARS)
     }

@@ -68,7 +68,7 @@ pub(crate) fn decide(state: &State, command: &RegistryCommand) -> Result<Decisio
             let others = state.logins.of(*org).filter(|(known, _)| *known != registry).count();
             at_most("logins of an org at registries", others + 1, REGISTRY_LOGINS)?;
             let longest = registry.len().max(username.len());
-            at_most("bytes of a registry's or a user's name", longest, REGISTRY_NAME_BYTES)?;
+            at_most("bytes of a registry name or username", longest, REGISTRY_NAME_BYTES)?;
             let (org, registry, username) = (*org, registry.clone(), username.clone());
             let summary = format!("logged in at {registry} as {username}");
             (RegistryEvent::LoggedIn { org, registry, username, sealed: sealed.clone() }, summary)

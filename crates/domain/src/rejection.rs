@@ -66,11 +66,11 @@ pub enum Rejection {
     LastOwner,
     #[error("this cluster already exists")]
     Begun,
-    #[error("some server of this cluster is too old for this; upgrade every server, then try again")]
+    #[error("a server in this cluster is too old for this; upgrade every server, then try again")]
     NotUpgraded,
     #[error("the edge of node {node} is too old for HTTP routes; upgrade every edge, then try again")]
     EdgeNotUpgraded { node: Name },
-    #[error("it has changed since it was explained: {what}")]
+    #[error("it has changed since the preview: {what}")]
     Moved { what: String },
     #[error("{what} is not empty: deleting it needs a confirmation")]
     Unconfirmed { what: String },

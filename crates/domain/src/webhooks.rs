@@ -487,16 +487,16 @@ fn create(
 ) -> Result<Decision, Rejection> {
     let is_taken = state.webhooks.names.contains_key(&(org, name.clone()));
     check_new(state, org, ("webhook", is_taken), name, url)?;
-    at_most("kinds of events of a webhook", kinds.len(), WEBHOOK_KINDS)?;
+    at_most("event kinds of a webhook", kinds.len(), WEBHOOK_KINDS)?;
     let is_in = |kind: &str, wanted: &str| {
         kind == wanted || kind.split_once('.').is_some_and(|(family, _)| family == wanted)
     };
     let is_known = |wanted: &Arc<str>| ConfigEvent::KINDS.iter().any(|kind| is_in(kind, wanted));
     if let Some(unknown) = kinds.iter().find(|wanted| !is_known(wanted)) {
-        let what = format!("the kind of event {unknown:?}");
+        let what = format!("the event kind {unknown:?}");
         return Err(Rejection::Invalid {
             what,
-            why: "is not a kind of configuration, such as change.published or change",
+            why: "is not a configuration event kind, such as change.published or change",
         });
     }
     let webhook = WebhookId::from_parts(context.now, context.dice(0));
@@ -544,7 +544,7 @@ fn create_channel(
                    overlay.partition, drain.stuck, scheduler.suspicion, scheduler.move_limit, scheduler.restarted, \
                    disk.pressure, volume.backup_failed, volume.unproven, volume.nearly_full, volume.damaged, \
                    volume.node_lost";
-        return Err(Rejection::Invalid { what: "what the channel reports".to_owned(), why });
+        return Err(Rejection::Invalid { what: "the channel's event list".to_owned(), why });
     }
     let webhook = WebhookId::from_parts(context.now, context.dice(0));
     let (by, name, url) = (author_of(state, context.actor), name.clone(), url.clone());
@@ -561,7 +561,7 @@ fn serve(
     given_up: &[GivenUp],
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    at_most("events that are served at once", delivered.len() + given_up.len(), limits::WEBHOOK_BATCH)?;
+    at_most("events in one delivery batch", delivered.len() + given_up.len(), limits::WEBHOOK_BATCH)?;
     let delivered: Vec<EventId> =
         delivered.iter().filter(|event| found.waiting.contains(*event)).copied().collect();
     let given_up: Vec<GivenUp> =
@@ -570,7 +570,7 @@ fn serve(
         return Ok(Decision::default());
     }
     let longest = given_up.iter().map(|gone| gone.why.chars().count()).max().unwrap_or(0);
-    at_most("characters of why an event was given up", longest, limits::WEBHOOK_ERROR_CHARS)?;
+    at_most("characters of a delivery error", longest, limits::WEBHOOK_ERROR_CHARS)?;
     let before = if delivered.is_empty() { found.in_a_row } else { 0 };
     let in_a_row = before + given_up.len() as u32;
     let last = given_up.last().map(|gone| gone.why.clone());

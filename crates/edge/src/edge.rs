@@ -282,7 +282,11 @@ fn raise_open_files(connections: usize) {
     let needed = 2 * connections + OTHER_DESCRIPTORS;
     let allowed = holdfast_rt::open_files(needed);
     if allowed < needed {
-        tracing::warn!(needed, allowed, "the limit of open files is too low for the maximum of connections");
+        tracing::warn!(
+            needed,
+            allowed,
+            "the open file limit is too low for the maximum number of connections"
+        );
     }
 }
 

@@ -69,7 +69,7 @@ pub async fn bind_with_retries(
             match bind(address).inspect_err(&failed) {
                 Ok(listener) => return listener,
                 Err(error) if backoff.is_new() => {
-                    tracing::error!(%address, %error, "cannot listen; trying again until it works");
+                    tracing::error!(%address, %error, "cannot listen; retrying");
                 }
                 Err(_) => {}
             }

@@ -117,27 +117,23 @@ pub fn render(shared: &Shared) -> String {
     ];
     page.by(("accepted_total", "counter", "Connections accepted, by listener."), "listener", accepted);
     let ended = Outcome::ALL.map(|outcome| (outcome.as_str(), meter.count(outcome)));
-    page.by(
-        ("connections_total", "counter", "Connections that are over, by how they ended."),
-        "result",
-        ended,
-    );
+    page.by(("connections_total", "counter", "Closed connections, by result."), "result", ended);
     let table = shared.active.table();
     page.gauge("open_connections", "Connections being served.", shared.open_connections());
-    page.gauge("max_connections", "The bound of open_connections.", shared.config.max_connections);
-    page.gauge("plan_generation", "The plan in effect.", table.generation);
+    page.gauge("max_connections", "Limit on open_connections.", shared.config.max_connections);
+    page.gauge("plan_generation", "Generation of the active plan.", table.generation);
     page.gauge("plan_routes", "Routes in effect.", table.route_count());
-    let help = "The plan whose predecessors no connection uses any more.";
+    let help = "Latest plan generation for which no connection uses an older plan.";
     page.gauge("plan_acknowledged_generation", help, shared.active.acknowledged());
-    page.counter("plans_total", "Plans put in effect.", read(&meter.plans));
+    page.counter("plans_total", "Plans applied.", read(&meter.plans));
     page.counter("plans_refused_total", "Plans refused.", read(&meter.plans_refused));
-    page.gauge("plan_left_out", "Parts of the plan in effect that must not be used.", read(&meter.left_out));
+    page.gauge("plan_left_out", "Parts of the active plan that were rejected.", read(&meter.left_out));
     page.gauge("ports_waiting", "Ports of the plan that could not be opened.", read(&meter.ports_waiting));
     page.gauge("control_linked", "Whether the control plane answers.", read(&meter.linked));
-    let help = "Backends that were left alone for a while, for they refused.";
+    let help = "Backend ejections after failed connections.";
     page.counter("backend_ejections_total", help, read(&shared.active.ejections));
     let silent_ms = shared.active.now_ms().saturating_sub(read(&meter.answered_ms));
-    let help = "Since the control plane answered; since the start if it never did.";
+    let help = "Seconds since the control plane last answered, or since startup if it never did.";
     page.gauge("control_age_seconds", help, silent_ms as f64 / 1000.0);
     routes(&mut page, &table);
     hosts(&mut page, meter, &table);
@@ -150,15 +146,15 @@ pub fn render(shared: &Shared) -> String {
 fn routes(page: &mut Page, table: &Table) {
     let routes = table.routes();
     let without = routes.iter().filter(|route| route.backends.is_empty()).count();
-    page.gauge("routes_without_backend", "Routes in effect that have no backend at all.", without);
+    page.gauge("routes_without_backend", "Active routes without a backend.", without);
     let left_out = routes.len().saturating_sub(METRICS_ROUTES_MAX);
-    page.gauge("routes_left_out", "Routes in effect that have no lines of their own here.", left_out);
+    page.gauge("routes_left_out", "Active routes omitted from the per-route metrics.", left_out);
     let mut add = |name, kind, help, value: fn(&Route) -> u64| {
         let shown = routes.iter().take(METRICS_ROUTES_MAX);
         page.by((name, kind, help), "route", shown.map(|route| (route.id, value(route))));
     };
     add("route_backends", "gauge", "Backends of a route.", |route| route.backends.len() as u64);
-    let help = "Backends of a route that are left alone for now.";
+    let help = "Backends of a route that are currently ejected.";
     add("route_backends_ejected", "gauge", help, |route| {
         route
             .backends
@@ -166,9 +162,9 @@ fn routes(page: &mut Page, table: &Table) {
             .filter(|backend| backend.target.is_ejected() || backend.target.host.is_silent())
             .count() as u64
     });
-    let help = "Connections carried to a backend of a route.";
+    let help = "Connections proxied to a backend of a route.";
     add("route_connections_total", "counter", help, |route| route.counters.carried.load(Relaxed));
-    let help = "Connections closed for want of a backend that accepts.";
+    let help = "Connections closed because no backend accepted them.";
     add("route_closed_total", "counter", help, |route| route.counters.closed.load(Relaxed));
 }
 
@@ -181,7 +177,7 @@ fn hosts(page: &mut Page, meter: &Meter, table: &Table) {
         .filter(|host| host.is_remote())
         .map(|host| (host.address(), u64::from(host.is_silent())))
         .collect();
-    let help = "Whether another host with backends does not answer, by its address in the overlay.";
+    let help = "Whether a remote host with backends is unresponsive, by overlay address.";
     page.by(("host_silent", "gauge", help), "address", remote.into_iter().take(METRICS_INSTANCES_MAX));
 }
 
@@ -217,11 +213,7 @@ fn http(page: &mut Page, shared: &Shared, table: &Table) {
             counters.in_progress.load(Relaxed),
         );
     }
-    page.head(
-        "http_response_seconds",
-        "histogram",
-        "Time from the head of a request to that of its response.",
-    );
+    page.head("http_response_seconds", "histogram", "Time from request headers to response headers.");
     for (id, host, counters) in &routes {
         page.histogram_lines("http_response_seconds", &[("route", id), ("host", host)], &counters.latency);
     }
@@ -236,12 +228,12 @@ fn instances(page: &mut Page, shared: &Shared) {
     add("backend_open", "gauge", "Connections open to an instance.", |shown| shown.counters.open());
     let help = "Connections opened to an instance.";
     add("backend_opened_total", "counter", help, |shown| shown.counters.opened.load(Relaxed));
-    let help = "Connections to an instance that are over.";
+    let help = "Closed connections to an instance.";
     add("backend_closed_total", "counter", help, |shown| shown.counters.closed.load(Relaxed));
     let help = "Connections that the instance ended or reset before the client did.";
     add("backend_closed_first_total", "counter", help, |shown| shown.counters.closed_first.load(Relaxed));
-    let help = "Connects to an instance that failed.";
+    let help = "Failed connection attempts to an instance.";
     add("backend_refused_total", "counter", help, |shown| shown.counters.refused.load(Relaxed));
-    let help = "Addresses of an instance that are left alone for now.";
+    let help = "Addresses of an instance that are currently ejected.";
     add("backend_ejected", "gauge", help, |shown| shown.ejected as u64);
 }

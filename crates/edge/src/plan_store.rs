@@ -71,7 +71,7 @@ pub enum Refused {
     #[error(transparent)]
     Misfit(#[from] Misfit),
     /// It has the generation of the plan held, but another content.
-    #[error("it has the same generation {held} as the stored plan, but another content")]
+    #[error("it has the same generation {held} as the stored plan, but different content")]
     Differs {
         /// The generation of both.
         held: Generation,

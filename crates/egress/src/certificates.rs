@@ -18,7 +18,7 @@ pub const UNTRUSTED: &str = "which this machine does not trust";
 /// There is none, or one is invalid.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found = found.map_err(|error| format!("it is not a PEM text with certificates: {error}"))?;
+    let found = found.map_err(|error| format!("invalid PEM certificates: {error}"))?;
     if found.is_empty() { Err("it has no certificate in PEM form".to_owned()) } else { Ok(found) }
 }
 

@@ -41,7 +41,7 @@ pub enum Refused {
         why: String,
     },
     /// This machine has no certificate authorities.
-    #[error("no TLS here ({0}); install ca-certificates")]
+    #[error("TLS is unavailable ({0}); install ca-certificates")]
     NoCertificates(String),
 }
 

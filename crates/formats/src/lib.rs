@@ -217,7 +217,7 @@ pub enum Unwritable {
         inner: String,
     },
     /// A value that variables cannot represent.
-    #[error("{0} has a zero byte, which variables cannot have")]
+    #[error("{0} contains a NUL byte, which variables cannot hold")]
     ZeroByte(String),
     /// A value that TOML cannot represent.
     #[error("{key} cannot be written as TOML: {why}")]

@@ -73,7 +73,7 @@ pub(crate) fn write(fields: &Fields) -> Result<String, Unwritable> {
         match toml::Value::try_from(value) {
             Ok(value) => drop(table.insert(key.clone(), value)),
             Err(error) => {
-                let why = if has_null(value) { "there is no null".to_owned() } else { error.to_string() };
+                let why = if has_null(value) { "TOML has no null".to_owned() } else { error.to_string() };
                 return Err(Unwritable::Toml { key: key.clone(), why });
             }
         }

@@ -97,7 +97,7 @@ impl Builder {
                     self.anchors.get(&anchor_id).ok_or("an alias refers to a value that contains it")?;
                 self.copied += weight(value);
                 if self.copied > limits::CONFIG_BYTES.bytes() as usize {
-                    return Err("with its aliases it is larger than a namespace can be".into());
+                    return Err("it exceeds the namespace size limit once its aliases are expanded".into());
                 }
                 self.put(value.clone(), 0)?;
             }

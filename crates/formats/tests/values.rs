@@ -191,7 +191,7 @@ fn parses_handwritten_yaml_within_limits() {
     let levels = (1..30).map(|nth| format!("a{nth}: &a{nth} [*a{0}, *a{0}, *a{0}, *a{0}]\n", nth - 1));
     let laughs = format!("a0: &a0 [x]\n{}", levels.collect::<String>());
     for (text, place, why) in [
-        (laughs.as_str(), None, "with its aliases it is larger"),
+        (laughs.as_str(), None, "it exceeds the namespace size limit"),
         ("a: 1\nb: 2\na: 3\n", Some((3, 1)), "duplicate key a"),
         ("a: {b: 1, b: 2}\n", Some((1, 11)), "duplicate key b"),
         ("a: 1\n---\nb: 2\n", Some((2, 1)), "more than one document"),

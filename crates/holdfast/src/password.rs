@@ -28,9 +28,9 @@ pub fn ask_secret(prompt: &str) -> Result<String, Failure> {
 /// Asks for a new password; on a terminal twice, to notice typing errors.
 pub fn ask_new(prompt: &str) -> Result<Password, Failure> {
     let first = ask(prompt)?;
-    if std::io::stdin().is_terminal() && ask("the same again: ")? != first {
+    if std::io::stdin().is_terminal() && ask("repeat the password: ")? != first {
         let hint = "try again; nothing was sent";
-        return Err(Failure::usage("the two passwords are not the same", hint));
+        return Err(Failure::usage("the passwords do not match", hint));
     }
     Ok(first)
 }
@@ -69,7 +69,7 @@ fn line(from: impl BufRead) -> Result<Password, Failure> {
     let text = text.strip_suffix('\n').unwrap_or(&text);
     let text = text.strip_suffix('\r').unwrap_or(text);
     if text.is_empty() {
-        Err(Failure::usage("nothing was given", "type it, or pipe it in as one line"))
+        Err(Failure::usage("the input is empty", "type it, or pipe it in as one line"))
     } else {
         Ok(Password::new(text))
     }

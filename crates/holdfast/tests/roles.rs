@@ -167,11 +167,11 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
     let server = Server::start(dir.path(), &listen);
     let (code, err) = said(&mut holdfast(dir.path(), &["wait", "ready", "--timeout", "20s"]));
     assert_eq!(code, 0, "{err}");
-    let create = ["members", "create", "ann", "--role", "developer"];
+    let create = ["users", "create", "ann", "--role", "developer"];
     let (code, said_all) = with_line(&mut holdfast(dir.path(), &create), PASSWORD);
     assert_eq!(code, 0, "{said_all}");
     let (code, said_all) =
-        with_line(&mut holdfast(dir.path(), &["members", "create", "bea", "--role", "admin"]), "short");
+        with_line(&mut holdfast(dir.path(), &["users", "create", "bea", "--role", "admin"]), "short");
     assert_eq!(code, 2, "{said_all}");
 
     let hers = dir.path().join("hers");
@@ -192,7 +192,7 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
     let (code, said_all) = with_line(&mut holdfast(&hers, &login), PASSWORD);
     assert_eq!(code, 2, "a token is not forgotten by the way: {said_all}");
     let changed = "tables of green rain\nseven rivers in winter";
-    let (code, said_all) = with_line(&mut holdfast(&hers, &["members", "password"]), changed);
+    let (code, said_all) = with_line(&mut holdfast(&hers, &["users", "password"]), changed);
     assert_eq!((code, said_all.contains("holdfast login")), (0, true), "{said_all}");
     let (code, err) = said(&mut holdfast(&hers, &["whoami"]));
     assert_eq!(code, 3, "it ended with the password by which it was made: {err}");
@@ -209,10 +209,11 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
     assert_eq!(code, 0, "{said_all}");
     let (code, err) = said(&mut holdfast(&hers, &["tokens"]));
     assert_eq!(code, 3, "a developer reads no tokens: {err}");
-    let (code, err) = said(&mut holdfast(dir.path(), &["members", "set", "ann", "--role", "viewer"]));
+    let (code, err) = said(&mut holdfast(dir.path(), &["users", "set", "ann", "--role", "viewer"]));
     assert_eq!(code, 0, "{err}");
     let (code, err) = said(&mut holdfast(&hers, &["whoami"]));
     assert_eq!(code, 3, "her token may more than she may now: {err}");
+    // `members` is a hidden alias of `users`.
     let (code, err) = said(&mut holdfast(dir.path(), &["members", "delete", "ann"]));
     assert_eq!(code, 0, "{err}");
     let (code, err) = said(&mut holdfast(&hers, &["whoami"]));
@@ -251,7 +252,7 @@ fn exposed_server_serves_tls_pinned_by_fingerprint() {
     assert!(err.contains("nothing was sent") && err.contains("next: holdfast cluster status"), "{err}");
     assert_eq!(ask(&url).0, 0, "the one that is known is kept");
     let (code, err) = ask(&format!("https://localhost:{port}"));
-    assert!(code == 6 && err.contains("name it with its fingerprint"), "{err}");
+    assert!(code == 6 && err.contains("pass the fingerprint"), "{err}");
     assert_eq!(ask(&format!("http://127.0.0.1:{port}")).0, 0, "in plain, the known server of that address");
     assert_eq!(ask(&format!("http://0.0.0.0:{port}")).0, 2, "plain HTTP is for loopback addresses");
     assert_eq!(ask(&format!("{url}#sha256={pin}")).0, 0);

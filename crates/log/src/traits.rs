@@ -100,7 +100,7 @@ pub enum AppendError {
         limit: usize,
     },
     /// [`holdfast_types::limits::BATCHES_IN_FLIGHT`] batches are waiting. Try again later.
-    #[error("{waiting} batches are waiting, the maximum")]
+    #[error("write queue full: {waiting} batches are waiting")]
     Busy {
         /// How many are waiting.
         waiting: usize,
@@ -118,7 +118,7 @@ pub enum AppendError {
     #[error("the log has stopped")]
     Stopped,
     /// The batch may or may not have been written. Only reading the log can tell.
-    #[error("the log cannot say whether the batch was written")]
+    #[error("unknown whether the batch was written")]
     Unknown,
 }
 
@@ -163,7 +163,7 @@ pub enum SnapshotError {
     #[error("the content of the snapshot could not be written")]
     Content(#[source] io::Error),
     /// The disk failed.
-    #[error("the disk failed under the snapshot")]
+    #[error("disk error while writing the snapshot")]
     Disk(#[source] holdfast_rt::DiskError),
     /// The snapshot was saved, but segments before it could not be archived.
     #[error("the snapshot is saved, but segments behind it could not be sealed: {why}")]

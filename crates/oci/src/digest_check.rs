@@ -51,7 +51,7 @@ impl<'a> Check<'a> {
 
     fn wrong_size(&self, how: &str) -> FetchError {
         let Descriptor { digest, size, .. } = self.expected;
-        let why = format!("the manifest says {size} bytes and the far side {how}; push the image again");
+        let why = format!("the manifest says {size} bytes but the source {how}; push the image again");
         FetchError::invalid(self.place, digest, why)
     }
 }

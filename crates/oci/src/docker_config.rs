@@ -49,7 +49,7 @@ pub enum DockerConfigError {
         line: usize,
     },
     /// The credential helper failed.
-    #[error("the credential helper {helper}, which {} names, gives no login for {registry}: {why}", path.display())]
+    #[error("credential helper {helper} (set in {}) has no login for {registry}: {why}", path.display())]
     Helper {
         /// The file.
         path: PathBuf,
@@ -187,7 +187,7 @@ impl DockerConfig {
             why,
         };
         if !helper.bytes().all(|each| each.is_ascii_alphanumeric() || b"-_.".contains(&each)) {
-            return Err(fail("that is no name of one".into()));
+            return Err(fail("invalid helper name".into()));
         }
         let server_url = if registry == DOCKER_HUB { "https://index.docker.io/v1/" } else { registry };
         let run = async {
@@ -205,13 +205,13 @@ impl DockerConfig {
         };
         let done = tokio::time::timeout(Duration::from(CREDENTIAL_HELPER_TIMEOUT), run).await;
         let output = done
-            .map_err(|_| fail(format!("it takes longer than {}", CREDENTIAL_HELPER_TIMEOUT)))?
+            .map_err(|_| fail(format!("timed out after {}", CREDENTIAL_HELPER_TIMEOUT)))?
             .map_err(|error| fail(error.to_string()))?;
         if !output.status.success() {
             return Err(fail(format!("it ended with {}", output.status)));
         }
         let helped: HelperOutput = serde_json::from_slice(&output.stdout)
-            .map_err(|_| fail("it prints something else than a login".into()))?;
+            .map_err(|_| fail("its output is not valid credentials".into()))?;
         Ok(Credential { username: helped.username, secret: helped.secret })
     }
 }

@@ -84,7 +84,7 @@ impl Endpoint {
             FetchError::invalid(
                 "the reference",
                 &name.registry,
-                format_args!("its registry is no host: {error}"),
+                format_args!("invalid registry host: {error}"),
             )
         })?;
         let is_loopback = name.is_loopback() && !setting.http;
@@ -309,7 +309,7 @@ impl Endpoint {
         let is_here = holdfast_egress::address(&service.realm).is_some_and(|address| address.is_loopback());
         let is_same = service.realm.origin() == self.url("").origin();
         if user.is_some() && service.realm.scheme() != "https" && !is_here && !is_same {
-            return Err(self.unreachable("it wants the password sent to its token service without TLS"));
+            return Err(self.unreachable("its token service does not use TLS; refusing to send the password"));
         }
         let (url, form) = service.request(scope, user);
         let basic = user.filter(|_| form.is_none()).map(|user| Authorization::Basic(user.clone()));
@@ -324,7 +324,7 @@ impl Endpoint {
         let bytes = self.read(answer).await?.unwrap_or_default();
         authorization::token(&bytes)
             .map(Some)
-            .ok_or_else(|| self.unreachable("its token service gives no token"))
+            .ok_or_else(|| self.unreachable("its token service returned no token"))
     }
 
     /// The content of a response; `None` if it is longer than the limit of documents.
@@ -360,8 +360,8 @@ impl Endpoint {
                 self.registries.pause((self.name.clone(), user), until);
                 self.limited(until)
             }
-            408 | 300..=399 | 500..=599 => self.unreachable(&format!("it answers {status}")),
-            _ => FetchError::invalid(place, what, format_args!("the answer is {status}")),
+            408 | 300..=399 | 500..=599 => self.unreachable(&format!("it returned {status}")),
+            _ => FetchError::invalid(place, what, format_args!("unexpected status {status}")),
         }
     }
 
@@ -371,20 +371,17 @@ impl Endpoint {
         let why = match (user, trouble) {
             (_, Some(trouble)) => format!("{trouble}; or log in with {login}"),
             (Some(user), _) if status == StatusCode::FORBIDDEN => {
-                format!("the user {:?} may not pull {}, or there is none", user.username, self.repository)
+                format!("the user {:?} may not pull {}, or it does not exist", user.username, self.repository)
             }
             (Some(user), _) if user.is_identity_token() => {
-                format!("it refuses the identity token that it was given; log in again with {login}")
+                format!("it rejected the identity token; log in again with {login}")
             }
             (Some(user), _) => {
-                format!(
-                    "it refuses the login of the user {:?}; give it the right password with {login}",
-                    user.username
-                )
+                format!("login failed for user {:?}; set the correct password with {login}", user.username)
             }
             (None, None) => {
                 format!(
-                    "{} is private, or there is none; if it is private, log in with {login}",
+                    "{} is private or does not exist; if it is private, log in with {login}",
                     self.repository
                 )
             }
@@ -396,7 +393,7 @@ impl Endpoint {
         let user = self.user.get().and_then(|(user, _)| user.as_ref());
         let hint = match user {
             None if self.name == DOCKER_HUB => {
-                "; it allows more to users: holdfast registries login docker.io"
+                "; log in for a higher limit: holdfast registries login docker.io"
             }
             _ => "",
         };
@@ -412,10 +409,10 @@ impl Endpoint {
                  servers are started with --egress-allow NETWORK"
             ),
             Refused::Inside { host, .. } => format!(
-                "{place} sends this machine on to {host}, which is not on the internet; to allow that, start servers \
+                "{place} redirects to {host}, which is not on the internet; to allow that, start servers \
                  and agents with --egress-allow NETWORK"
             ),
-            _ if is_sent => return self.unreachable(&format!("it sends this machine on, and {refused}")),
+            _ if is_sent => return self.unreachable(&format!("redirect refused: {refused}")),
             _ => return self.unreachable(&refused.to_string()),
         };
         FetchError::Inside { is_sent, why }

@@ -36,7 +36,7 @@ pub enum FetchError {
         name: String,
     },
     /// The registry requires a login, or refuses the one that was used.
-    #[error("{place} does not let this pull in ({status}): {why}")]
+    #[error("{place} denied the pull ({status}): {why}")]
     Unauthorized {
         /// The registry.
         place: String,
@@ -46,7 +46,7 @@ pub enum FetchError {
         why: String,
     },
     /// The rate limit of the registry is reached. No requests are sent before that time.
-    #[error("{place} had too many requests (429) and allows the next at {}{hint}", clock(*until))]
+    #[error("{place} returned 429 (too many requests); retry at {}{hint}", clock(*until))]
     Limited {
         /// The registry.
         place: String,
@@ -76,7 +76,7 @@ pub enum FetchError {
         why: String,
     },
     /// The content has another digest.
-    #[error("{place} gave other bytes than {wanted}: they hash to {found}; push the image again")]
+    #[error("{place} sent content with a wrong digest: expected {wanted}, got {found}; push the image again")]
     Mismatch {
         /// The registry or layout.
         place: String,
@@ -86,7 +86,7 @@ pub enum FetchError {
         found: Digest,
     },
     /// The content could not be stored.
-    #[error("what {place} sent cannot be stored: {source}")]
+    #[error("cannot store content from {place}: {source}")]
     Store {
         /// The registry or layout.
         place: String,

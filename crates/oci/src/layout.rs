@@ -73,14 +73,14 @@ impl Layout {
         match error.kind() {
             // The message must not reveal whether it exists.
             _ if self.standing == Standing::Unknown && error.kind() == ErrorKind::PermissionDenied => {
-                let why = "there is none, or not in a directory that every user of the server's machine can enter, \
-                           as a developer's has to be; push the image to a registry, open its directories with \
-                           chmod o+x, or ask an operator to deploy it";
+                let why = "it does not exist, or its directory is not accessible to all users on the \
+                    server, as required for developers; push the image to a registry, open its directories \
+                    with chmod o+x, or ask an operator to deploy it";
                 FetchError::not_found(&self.place, what, why)
             }
             ErrorKind::NotFound | ErrorKind::NotADirectory => {
-                let why = "there is no such file on this machine; copy the layout to every host that is to run it, \
-                           or push the image to a registry";
+                let why = "there is no such file on this machine; copy the layout to every host that will \
+                    run it, or push the image to a registry";
                 FetchError::not_found(&self.place, what, why)
             }
             _ => self.unreachable(error),
@@ -108,7 +108,9 @@ impl Layout {
 fn open(layout: &Path, below: &str, standing: Standing) -> Result<std::fs::File, Error> {
     let dir = openat2(CWD, layout, DIR, Mode::empty(), ResolveFlags::NO_MAGICLINKS);
     if dir.as_ref().is_err_and(|error| *error == Errno::NOSYS) {
-        return Err(Error::other("reading a layout takes the system call openat2: use Linux 5.6 or newer"));
+        return Err(Error::other(
+            "reading a layout requires the openat2 system call: use Linux 5.6 or newer",
+        ));
     }
     if standing == Standing::Unknown && !dir.as_ref().is_ok_and(is_open_to_all) {
         return Err(ErrorKind::PermissionDenied.into());
@@ -118,13 +120,13 @@ fn open(layout: &Path, below: &str, standing: Standing) -> Result<std::fs::File,
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     let file = openat2(dir?, below, flags, Mode::empty(), resolve).map_err(|error| match error {
         Errno::XDEV | Errno::LOOP => {
-            Error::other(format!("{below} is a link that leads out of it; copy the layout with cp -rL"))
+            Error::other(format!("{below} is a link to outside the layout; copy the layout with cp -rL"))
         }
         error => error.into(),
     })?;
     let stat = fstat(&file)?;
     if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
-        return Err(Error::other(format!("{below} is no regular file")));
+        return Err(Error::other(format!("{below} is not a regular file")));
     }
     Ok(file.into())
 }

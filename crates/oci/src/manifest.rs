@@ -145,12 +145,12 @@ impl Document {
     /// Parses a manifest or an index.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let raw: RawDocument =
-            serde_json::from_slice(bytes).map_err(|error| format!("it is no manifest: {error}"))?;
+            serde_json::from_slice(bytes).map_err(|error| format!("invalid manifest: {error}"))?;
         if raw.schema_version != Some(2) {
-            return Err("it is not of schema version 2; push it again with a current tool".into());
+            return Err("its schema version is not 2; push it again with a current tool".into());
         }
         if let Some(kind) = raw.media_type.as_deref().filter(|kind| !DOCUMENTS.contains(kind)) {
-            return Err(format!("its media type is {kind:?}, which is no image"));
+            return Err(format!("its media type is {kind:?}, which is not an image type"));
         }
         match (raw.config, raw.layers, raw.manifests) {
             (Some(config), Some(layers), None) => manifest(config, layers).map(Self::Manifest),
@@ -177,12 +177,12 @@ fn manifest(config: Descriptor, layers: Vec<Descriptor>) -> Result<ImageManifest
         return Err(format!("its configuration has more than {}", limits::IMAGE_METADATA_BYTES));
     }
     if layers.len() > IMAGE_LAYERS {
-        return Err(format!("it has {} layers; at most {} are taken", layers.len(), IMAGE_LAYERS));
+        return Err(format!("it has {} layers (maximum {})", layers.len(), IMAGE_LAYERS));
     }
     let mut total = 0u64;
     for layer in &layers {
         if !LAYERS.contains(&layer.media_type.as_str()) {
-            return Err(format!("a layer is of the unknown kind {:?}", layer.media_type));
+            return Err(format!("a layer has the unknown media type {:?}", layer.media_type));
         }
         if layer.size > IMAGE_LAYER_BYTES.bytes() {
             return Err(format!("a layer has more than {}", IMAGE_LAYER_BYTES));
@@ -271,7 +271,7 @@ impl ImageConfig {
         }
         let diff_ids = raw.rootfs.diff_ids.unwrap_or_default();
         if diff_ids.len() != layers {
-            return Err(format!("its configuration knows {} layers, its manifest {layers}", diff_ids.len()));
+            return Err(format!("its configuration lists {} layers, its manifest {layers}", diff_ids.len()));
         }
         let run = raw.config.unwrap_or_default();
         Ok(Self {
@@ -311,14 +311,14 @@ mod tests {
         assert!(refusal(with(vec![layer(5); 129])).contains("129 layers"));
         assert!(refusal(with(vec![layer((8 << 30) + 1)])).contains("a layer has more than 8Gi"));
         assert!(refusal(with(vec![layer(8 << 30); 3])).contains("more than 16Gi"));
-        assert!(refusal(with(vec![descriptor("application/x-wasm", 1)])).contains("unknown kind"));
-        assert!(refusal(json!({"schemaVersion": 1})).contains("schema version 2"));
+        assert!(refusal(with(vec![descriptor("application/x-wasm", 1)])).contains("unknown media"));
+        assert!(refusal(json!({"schemaVersion": 1})).contains("schema version is not 2"));
         let artifact =
             json!({"schemaVersion": 2, "config": descriptor("application/x-helm", 1), "layers": []});
         assert!(refusal(artifact).contains("artifact"));
         let both = json!({"schemaVersion": 2, "config": config(), "layers": [], "manifests": []});
         assert!(refusal(both).contains("neither"));
-        assert!(refusal(json!([])).contains("no manifest"));
+        assert!(refusal(json!([])).contains("invalid manifest"));
         let huge = json!({"schemaVersion": 2, "config": descriptor(CONFIGS[0], (4 << 20) + 1), "layers": []});
         assert!(refusal(huge).contains("4Mi"));
     }

@@ -47,7 +47,7 @@ impl FromStr for Reference {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let refuse = |why| ParseError::new("image reference", text, why);
         if text.len() > REFERENCE_CHARS || text.chars().any(char::is_control) {
-            return Err(refuse("wants at most 1024 characters, none of them a control character"));
+            return Err(refuse("expected at most 1024 characters and no control characters"));
         }
         match text.strip_prefix("oci:") {
             Some(rest) => layout(rest).map(Self::Layout).map_err(refuse),
@@ -58,7 +58,7 @@ impl FromStr for Reference {
 
 fn layout(rest: &str) -> Result<LayoutName, &'static str> {
     if !rest.starts_with('/') {
-        return Err("wants an absolute path after oci:, as in oci:/srv/images/shop:1.4");
+        return Err("expected an absolute path after oci:, as in oci:/srv/images/shop:1.4");
     }
     // A tag has no slash, so a colon before the last slash belongs to the path.
     let (path, tag) = match rest.rsplit_once(':') {
@@ -66,18 +66,18 @@ fn layout(rest: &str) -> Result<LayoutName, &'static str> {
         _ => (rest, None),
     };
     if tag.is_some_and(str::is_empty) || path.is_empty() {
-        return Err("wants a path, and a tag after the colon, as in oci:/srv/images/shop:1.4");
+        return Err("expected a path, and a tag after the colon, as in oci:/srv/images/shop:1.4");
     }
     Ok(LayoutName { path: path.into(), tag: tag.map(str::to_owned) })
 }
 
 /// Parses `[registry/]name[:tag][@digest]`, with the grammar of the `distribution` project.
 fn registry(text: &str) -> Result<RegistryName, &'static str> {
-    const WHY: &str = "wants registry/name:tag, name@sha256:…, or oci:/absolute/path:tag";
+    const WHY: &str = "expected registry/name:tag, name@sha256:…, or oci:/absolute/path:tag";
     let (name, digest) = match text.split_once('@') {
         Some((name, digest)) => {
             let digest = digest.parse();
-            (name, Some(digest.map_err(|_| "wants sha256: and 64 lower-case hexadecimal digits after @")?))
+            (name, Some(digest.map_err(|_| "expected sha256: and 64 lower-case hexadecimal digits after @")?))
         }
         None => (text, None),
     };
@@ -137,7 +137,7 @@ fn is_host(text: &str) -> bool {
 }
 
 fn bracketed(host: &str) -> Result<String, &'static str> {
-    const WHY: &str = "wants [address]:port before the name where the registry is an IPv6 address";
+    const WHY: &str = "expected [address]:port before the name when the registry is an IPv6 address";
     let (address, port) = host.split_once(']').ok_or(WHY)?;
     address.parse::<std::net::Ipv6Addr>().map_err(|_| WHY)?;
     match port.strip_prefix(':') {

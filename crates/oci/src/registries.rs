@@ -93,7 +93,7 @@ impl Registries {
     ) -> Result<(), FetchError> {
         let parsed = format!("{registry}/login").parse();
         let Ok(Reference::Registry(RegistryName { registry, .. })) = parsed else {
-            let why = "it is no registry: name its host, and its port if it has one";
+            let why = "invalid registry: expected HOST or HOST:PORT";
             return Err(FetchError::invalid("the login", format_args!("{registry:.80}"), why));
         };
         let name = RegistryName { registry, repository: String::new(), tag: None, digest: None };

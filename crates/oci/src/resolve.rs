@@ -83,7 +83,7 @@ async fn pin(source: &Source, platform: &Platform) -> Result<Digest, FetchError>
             }
         }
     }
-    Err(source.invalid(digest.as_str(), "its indexes point to one another too often"))
+    Err(source.invalid(digest.as_str(), "its indexes are nested too deeply"))
 }
 
 /// The manifest or index to which the reference points.
@@ -99,7 +99,7 @@ async fn first(source: &Source) -> Result<(Digest, Vec<u8>), FetchError> {
         Backend::Layout(layout) => {
             let bytes = layout.index().await?;
             let Document::Index(entries) = source.parse("index.json", &bytes)? else {
-                return Err(source.invalid("index.json", "it is no index"));
+                return Err(source.invalid("index.json", "it is not an image index"));
             };
             let digest = tagged(source, &entries, layout.tag())?.digest.clone();
             let bytes = source.checked(&digest).await?;

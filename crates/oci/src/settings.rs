@@ -105,7 +105,7 @@ impl RawSetting {
             let url = text.parse::<Url>().ok().filter(|url| matches!(url.scheme(), "https" | "http"));
             let url =
                 url.filter(|url| url.host().is_some() && url.username().is_empty() && url.query().is_none());
-            url.ok_or_else(|| format!("mirrors has {text:?}, and wants URLs such as https://mirror.example"))
+            url.ok_or_else(|| format!("invalid mirror {text:?}: expected a URL like https://mirror.example"))
         };
         let mirrors = self.mirrors.iter().map(mirror).collect::<Result<_, _>>()?;
         Ok(Setting { authorities, mirrors, http: self.http })

@@ -72,7 +72,7 @@ async fn private_registry_works_and_reports_missing_settings() {
     for (login, expected) in [
         (Login::None, "is private"),
         (Login::Machine, "is private"),
-        (Login::User(wrong.clone()), "refuses the login of the user \"ci\""),
+        (Login::User(wrong.clone()), "login failed for user \"ci\""),
     ] {
         let refused = pinned(&reference, &known, login).await.expect_err(expected);
         let text = refused.to_string();
@@ -151,7 +151,7 @@ async fn retry_after_of_a_registry_is_respected() {
     for _ in 0..3 {
         let limited = pinned(&reference, &registries, Login::None).await.expect_err("limited");
         assert!(matches!(limited, FetchError::Limited { .. }), "{limited:?}");
-        assert!(limited.to_string().contains("allows the next at"), "{limited}");
+        assert!(limited.to_string().contains("retry at"), "{limited}");
     }
     assert_eq!(late.asked(), 1, "it is not asked before its time");
 }

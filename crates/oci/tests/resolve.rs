@@ -94,7 +94,7 @@ async fn rejects_misbehaving_registry_by_name() {
         ("broken", |e| matches!(e, FetchError::Unreachable { .. }), "503"),
         ("forbidden", |e| matches!(e, FetchError::Unauthorized { .. }), "private"),
         ("odd", |e| matches!(e, FetchError::Invalid { .. }), "418"),
-        ("text", |e| matches!(e, FetchError::Invalid { .. }), "no manifest"),
+        ("text", |e| matches!(e, FetchError::Invalid { .. }), "invalid manifest"),
     ];
     for (tag, fits, text) in cases {
         let error = pinned(&format!("{name}:{tag}")).await.expect_err(tag);

@@ -11,7 +11,7 @@ pub enum Error {
     Unsupported(String),
     /// It does not fit on the host's disk.
     #[error(
-        "not enough room on this host: needs {}, has {}; free disk space, or delete snapshots or volumes",
+        "not enough space on this host: needs {}, has {}; free disk space, or delete snapshots or volumes",
         mib(needed.bytes().div_ceil(1 << 20)), mib(available.bytes() >> 20)
     )]
     NoRoom {

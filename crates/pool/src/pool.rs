@@ -290,11 +290,11 @@ fn mount(layout: &Layout) -> Result<(), Error> {
     };
     // Or `fstrim` would punch the reserved room out of the file.
     if let Err(error) = device.refuse_discards() {
-        tracing::warn!(%error, "do not run fstrim on {}: it would give away reserved room", target.display());
+        tracing::warn!(%error, "do not run fstrim on {}: it would release reserved space", target.display());
     }
     // The volumes are of more use than a refusal.
     if let Err(error) = fill_holes(file) {
-        tracing::error!(%error, "the pool's room is not reserved; free disk space and restart the host");
+        tracing::error!(%error, "cannot reserve space for the pool; free disk space and restart the host");
     }
     sys::make_dir(target)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC | MountFlags::NOATIME;
@@ -322,14 +322,14 @@ fn fill_holes(path: &Path) -> Result<(), Error> {
     let free = host.map(|host| host.f_bavail * host.f_frsize).context("inspect", path)?;
     match found.len().saturating_sub(found.blocks() * 512) {
         0 => Ok(()),
-        missing if missing >= free => Err(Errno::NOSPC).context("reserve room for", path),
+        missing if missing >= free => Err(Errno::NOSPC).context("reserve space for", path),
         _ => allocate(&file, 0..found.len(), path),
     }
 }
 
 fn cannot_reserve(path: &Path) -> String {
     format!(
-        "the file system of {} cannot reserve room; put the data directory on ext4, XFS or btrfs",
+        "the file system of {} cannot reserve space; put the data directory on ext4, XFS or btrfs",
         path.display()
     )
 }
@@ -340,6 +340,6 @@ fn allocate(file: &File, range: Range<u64>, path: &Path) -> Result<(), Error> {
     }
     match rustix::fs::fallocate(file, FallocateFlags::empty(), range.start, range.end - range.start) {
         Err(Errno::OPNOTSUPP) => Err(Error::Unsupported(cannot_reserve(path))),
-        other => other.context("reserve room for", path),
+        other => other.context("reserve space for", path),
     }
 }

@@ -135,7 +135,7 @@ impl Pool {
         drop(room);
         // The snapshot also pins what was written since the reservation. The pool's slack covers that until here.
         if let Err(error) = self.reserve(0) {
-            tracing::warn!(%error, volume = %id, "a snapshot took more room than it had reserved");
+            tracing::warn!(%error, volume = %id, "a snapshot used more space than reserved");
         }
         Ok(Taken { pause, reserved })
     }
@@ -159,7 +159,7 @@ impl ThawGuard {
             // A signal to the agent's group does not reach it.
             .process_group(0)
             .spawn();
-        child.map(Self).context("start the process that would thaw", mount_point)
+        child.map(Self).context("start the thaw watchdog for", mount_point)
     }
 
     fn dismiss(mut self) {

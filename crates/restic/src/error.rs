@@ -22,7 +22,7 @@ pub enum Error {
         url: String,
     },
     /// No key of the repository opens with the password.
-    #[error("the password does not open the repository {url}; set the one that it was made with")]
+    #[error("wrong password for the repository {url}; set the password it was created with")]
     WrongPassword {
         /// The repository.
         url: String,

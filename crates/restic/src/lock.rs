@@ -141,7 +141,7 @@ impl Holder {
         objects.cancel = CancellationToken::new();
         objects.cancel_after(limits::CLIENT_CONNECT.into());
         if let Err(error) = objects.remove(Kind::Lock, id) {
-            tracing::debug!(%error, "a lock stays in the repository until the next backup");
+            tracing::debug!(%error, "cannot remove a repository lock; retrying at the next backup");
         }
     }
 

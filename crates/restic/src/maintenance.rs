@@ -115,7 +115,7 @@ impl Repository {
     }
 
     fn set_aside(&self, kind: Kind, id: &Id) -> Result<()> {
-        tracing::warn!(repository = self.objects.url, file = kind.name(id), "a damaged file is set aside");
+        tracing::warn!(repository = self.objects.url, file = kind.name(id), "quarantining a damaged file");
         self.objects.put(Kind::Damaged, id, self.objects.get_unchecked(kind, id)?)?;
         self.objects.remove(kind, id)
     }

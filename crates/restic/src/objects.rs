@@ -165,7 +165,7 @@ impl Objects {
         if kind == Kind::Config || hash(&bytes) == *id {
             Ok(bytes)
         } else {
-            Err(self.damaged(format!("{} is not as it was written", kind.name(id))))
+            Err(self.damaged(format!("{} failed its integrity check", kind.name(id))))
         }
     }
 

@@ -101,7 +101,7 @@ fn exists(objects: &Objects) -> Result<bool> {
     for kind in [Kind::Snapshot, Kind::Index, Kind::Pack] {
         if !objects.list(kind)?.is_empty() {
             return Err(
-                objects.damaged("it has data and no file `config`; put that back, or move the rest away")
+                objects.damaged("it has data but no `config` file; restore the file, or move the data away")
             );
         }
     }

@@ -96,7 +96,7 @@ impl Repository {
         chunks.sort_unstable_by_key(|(at, _)| *at);
         let found = Content { size, chunks }.digest();
         if found != backup.content {
-            let why = format!("backup {:.8} has the content {found}, not {}", backup.id, backup.content);
+            let why = format!("backup {:.8} has content digest {found}, not {}", backup.id, backup.content);
             return Err(self.objects.damaged(why));
         }
         file.sync_all().map_err(Error::image(path))
@@ -105,8 +105,7 @@ impl Repository {
     /// All blobs of the image in a tree.
     fn uses<'a>(&self, index: &'a Index, tree: &Id, size: u64) -> Result<Vec<Use<'a>>> {
         let find = |kind, id: &Id| {
-            let missing =
-                || self.objects.damaged(format!("blob {id} is in no pack that is whole and indexed"));
+            let missing = || self.objects.damaged(format!("blob {id} is not in any intact, indexed pack"));
             index.get(kind, id).ok_or_else(missing)
         };
         let (blob, pack) = find(BlobType::Tree, tree)?;
@@ -132,7 +131,7 @@ impl Repository {
 
     fn bad_blob(&self, pack: &Id, blob: &Blob) -> Error {
         let (name, offset) = (Kind::Pack.name(pack), blob.offset);
-        self.objects.damaged(format!("{name} is not as it was written, at offset {offset}"))
+        self.objects.damaged(format!("{name} failed its integrity check at offset {offset}"))
     }
 }
 

@@ -63,7 +63,7 @@ impl fmt::Display for Operation {
             Self::CreateDir => "create the directory",
             Self::SyncDir => "sync the directory",
             Self::Lock => "lock",
-            Self::Space => "ask for the free space of",
+            Self::Space => "get the free space of",
         })
     }
 }

@@ -241,7 +241,7 @@ impl SimTasks {
                     return Poll::Pending;
                 }
             }
-            panic!("{POLLS_WITHOUT_TIME} steps without the time moving: somebody never waits");
+            panic!("{POLLS_WITHOUT_TIME} steps without the time moving: a task never waits");
         }))
         .await
     }

@@ -99,7 +99,7 @@ impl Slot {
             (Content::Good { bytes, .. }, None) => Ok(Some(Loaded { bytes, fallback: None })),
             (Content::Good { bytes, .. }, Some((damaged, why))) => {
                 tracing::warn!(file = %self.path.display(), aside = %damaged.display(), why,
-                    "damaged; going on with the content stored before it");
+                    "damaged; using the previous version");
                 Ok(Some(Loaded { bytes, fallback: Some(Fallback { damaged, why }) }))
             }
             (Content::Missing, None) => Ok(None),
@@ -192,7 +192,7 @@ fn decode(content: &[u8]) -> Content {
         return damaged(format!("it has {} bytes, less than its header", content.len()));
     }
     if content[..7] != MAGIC[..7] {
-        return damaged("it does not begin like a file of this kind".into());
+        return damaged("unrecognized file header".into());
     }
     if content[7] != MAGIC[7] {
         return damaged(format!("its layout is version {}, and this program knows {}", content[7], MAGIC[7]));
@@ -206,7 +206,7 @@ fn decode(content: &[u8]) -> Content {
     }
     let stored = u32::from_le_bytes(header[24..28].try_into().expect("a range of four bytes"));
     if stored != checksum(&header[8..24], bytes) {
-        return damaged("its checksum does not match its content".into());
+        return damaged("checksum mismatch".into());
     }
     Content::Good { counter: number(8..16), bytes: bytes.to_vec() }
 }

@@ -152,7 +152,7 @@ impl Leader {
     }
 
     fn org(&self, host: &HostPattern) -> Result<OrgId, HostError> {
-        self.core.state().org_of_host(host).ok_or_else(|| HostError(format!("{host} has no route any more")))
+        self.core.state().org_of_host(host).ok_or_else(|| HostError(format!("{host} no longer has a route")))
     }
 
     /// What a secret is encrypted for. The account belongs to no org.
@@ -204,7 +204,7 @@ pub(crate) fn place(fingerprint: &Digest) -> String {
 }
 
 fn sealed_off(error: KeyError) -> HostError {
-    HostError(format!("{error}; see docs/runbooks/secrets-closed.md"))
+    HostError(format!("{error}; see `holdfast help secrets_sealed`"))
 }
 
 impl holdfast_acme::Host for Leader {
@@ -310,7 +310,7 @@ impl holdfast_acme::Host for Leader {
         if live_edges(&state, &observed, now).any(|edge| edge.generation >= generation) {
             Ok(())
         } else {
-            Err(HostError("no edge has taken the challenge; see holdfast nodes".to_owned()))
+            Err(HostError("no edge accepted the challenge; see holdfast nodes".to_owned()))
         }
     }
 

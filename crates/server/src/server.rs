@@ -292,7 +292,7 @@ impl Server {
         let ended = tokio::select! {
             biased;
             () = shutdown.cancelled() => None,
-            ended = &mut self.writer.handle => Some(("the writer of the log", ended)),
+            ended = &mut self.writer.handle => Some(("the log writer", ended)),
             Some(ended) = parts.join_next() => Some(("a reconciler or the HTTP server", ended)),
         };
         stop.cancel();
@@ -312,7 +312,7 @@ impl Server {
             tracing::error!(%error, "closing the log failed");
         }
         let Some((part, ended)) = ended else { return Ok(()) };
-        let why = ended.err().map_or("it was not told to".to_owned(), |error| error.to_string());
+        let why = ended.err().map_or("no shutdown was requested".to_owned(), |error| error.to_string());
         Err(ServerError::Ended { part, why })
     }
 }
@@ -433,7 +433,7 @@ fn record(cluster: &Cluster, core: &Core) -> (Audit, Task) {
         .inspect_err(|error| tracing::error!(%error, "the audit journal cannot be written; actions that need a confirmation are refused"))
         .map(|(journal, _)| Arc::new(journal));
     let (audit, recorder) = Audit::of(journal, Some(cluster.node_id()), core.clone());
-    (audit, Task::spawn("the recorder of the audit", |stop| recorder.run(stop)))
+    (audit, Task::spawn("the audit recorder", |stop| recorder.run(stop)))
 }
 
 /// An initialised data directory.
@@ -533,9 +533,9 @@ async fn fold_and_begin(
     core.set_keyring(Keyring::new(source).await);
     // Without the right master key the server runs, and cannot decrypt secrets.
     if let Some(closed) = core.keyring().ok().and_then(|sealing| sealing.error(&core.state())) {
-        tracing::error!(why = %closed, "no secret opens here; docs/secrets.md says what to do");
+        tracing::error!(why = %closed, "cannot decrypt secrets; see holdfast help secrets_sealed");
     }
-    let writer = Task::spawn("the writer of the log", |stop| driver.run(stop));
+    let writer = Task::spawn("the log writer", |stop| driver.run(stop));
     if !elected && core.state().cluster.is_empty() {
         writer.end().await;
         let why = "this node could not become the leader of its own log: is its disk full?";
@@ -631,7 +631,7 @@ mod tests {
             .await
             .expect("it ends by itself")
             .expect_err("it was not told to");
-        assert!(error.to_string().contains("the writer of the log"), "{error}");
+        assert!(error.to_string().contains("the log writer"), "{error}");
         tokio::net::TcpStream::connect(address).await.expect_err("nobody listens any more");
     }
 }

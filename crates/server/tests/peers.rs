@@ -258,7 +258,7 @@ async fn returning_peer_is_contacted_without_backoff() {
     loop {
         let why = caller.asked(2, address, "there?").await.expect_err("nobody listens").to_string();
         let rest =
-            why.split("tried again in ").nth(1).and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
+            why.split("retrying in ").nth(1).and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
         if rest.is_some_and(|ms| ms > limits::PEER_RETRY_MAX.as_ms() / 2) {
             break;
         }
@@ -511,7 +511,7 @@ fn mismatched_identity_files_are_named_in_error() {
     let load = || Identity::load(dir.path(), CLUSTER, id(1)).map(|_| ()).expect_err("not usable").to_string();
     let no_authority =
         |cluster: &str| Authority::load(dir.path(), cluster).expect_err("not usable").to_string();
-    assert!(no_authority(CLUSTER).contains("ca.pem is missing; certificates can be issued by a member"));
+    assert!(no_authority(CLUSTER).contains("ca.pem is missing; issue certificates on a member"));
     made.save(dir.path()).expect("saved");
     identity(&made, 1).save(dir.path()).expect("saved");
     assert!(no_authority("other").contains("of cluster other"), "{}", no_authority("other"));

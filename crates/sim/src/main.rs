@@ -55,7 +55,7 @@ impl Outcome {
 
 fn number(variable: &str, default: u64) -> Result<u64, String> {
     match std::env::var(variable) {
-        Ok(text) => text.parse().map_err(|_| format!("{variable} wants a number, not {text:?}")),
+        Ok(text) => text.parse().map_err(|_| format!("{variable} must be a number, not {text:?}")),
         Err(_) => Ok(default),
     }
 }
@@ -114,7 +114,7 @@ fn tell(story: &[String], lines: usize) {
 fn only(seed: u64, text: &str) -> Result<bool, String> {
     let numbers = text.split(',').filter(|number| !number.is_empty()).map(str::parse);
     let troubles = numbers.collect::<Result<BTreeSet<u64>, _>>();
-    let troubles = troubles.map_err(|_| format!("ONLY wants numbers with commas, not {text:?}"))?;
+    let troubles = troubles.map_err(|_| format!("ONLY must be comma-separated numbers, not {text:?}"))?;
     let round = cluster_round(seed, None, &Some(troubles));
     tell(&round.story, LINES);
     match &round.violation {
@@ -131,7 +131,7 @@ fn sum_up(kind: &str, seeds: &Range<u64>, Outcome { failures, never }: &Outcome)
         return true;
     }
     if seeds.end - seeds.start >= MANY && !never.is_empty() {
-        println!("{kind}, seeds {seeds:?}: there was never any of {never:?}; the harness is broken");
+        println!("{kind}, seeds {seeds:?}: never exercised {never:?}; the harness is broken");
         return true;
     }
     println!("{kind}, seeds {seeds:?}: every invariant holds");
@@ -171,10 +171,7 @@ fn share<T: Copy + Default + Send>(
         }
     });
     let (count, seconds) = (seeds.end - seeds.start, begun.elapsed().as_secs_f64());
-    println!(
-        "{kind}: {count} rounds in {seconds:.1} s, {:.1} each second",
-        count as f64 / seconds.max(0.001)
-    );
+    println!("{kind}: {count} rounds in {seconds:.1} s, {:.1} per second", count as f64 / seconds.max(0.001));
     results.into_inner().expect("no thread panics while it holds this")
 }
 
@@ -198,7 +195,7 @@ fn main() -> ExitCode {
     }
     let kind = std::env::var("KIND").unwrap_or_default();
     if !["", "disk", "cluster", "hosts"].contains(&kind.as_str()) {
-        eprintln!("KIND wants disk, cluster or hosts, not {kind:?}");
+        eprintln!("KIND must be disk, cluster or hosts, not {kind:?}");
         return ExitCode::from(2);
     }
     let seeds = from..from + seeds;

@@ -47,7 +47,7 @@ pub enum OpenStoreError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// It is neither.
-    #[error("{url} is no place for backups: give a directory, or s3://BUCKET or s3://BUCKET/PREFIX")]
+    #[error("invalid backup destination {url}: use a directory, s3://BUCKET or s3://BUCKET/PREFIX")]
     Unknown {
         /// What was given.
         url: String,

@@ -16,16 +16,16 @@ const CONFIG_CLIENT_ID_BYTES: usize = 128;
 
 fn path(text: &str) -> Result<(), Wrong> {
     if text.is_empty() || text.len() > CONFIG_PATH_BYTES {
-        return Err("wants 1 to 255 characters".into());
+        return Err("expected 1 to 255 characters".into());
     }
     if text.split('/').count() > CONFIG_DEPTH {
-        return Err("wants at most 8 names joined by slashes".into());
+        return Err("expected at most 8 names joined by slashes".into());
     }
     for (part, place) in text.split('/').zip(1..) {
         if part.parse::<Name>().is_err() {
             return Err(Wrong {
                 part: place,
-                why: "wants names of lower-case letters, digits and hyphens, joined by slashes",
+                why: "expected names of lower-case letters, digits and hyphens, joined by slashes",
             });
         }
     }
@@ -34,20 +34,20 @@ fn path(text: &str) -> Result<(), Wrong> {
 
 fn key(text: &str) -> Result<(), Wrong> {
     if text.is_empty() || text.len() > limits::CONFIG_KEY_BYTES {
-        return Err("wants 1 to 256 characters".into());
+        return Err("expected 1 to 256 characters".into());
     }
     for (part, place) in text.split('/').zip(1..) {
         if part.is_empty() {
-            return Err(Wrong { part: place, why: "wants no empty part between slashes, nor one at an end" });
+            return Err(Wrong { part: place, why: "must not have a leading, trailing or double slash" });
         }
         if part.bytes().all(|byte| byte == b'.') {
-            return Err(Wrong { part: place, why: "wants no part that is dots only" });
+            return Err(Wrong { part: place, why: "must not have a segment of only dots" });
         }
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         if !part.bytes().all(fits) {
             return Err(Wrong {
                 part: place,
-                why: "wants letters, digits, dots, underscores, hyphens and slashes",
+                why: "expected letters, digits, dots, underscores, hyphens and slashes",
             });
         }
     }
@@ -66,12 +66,12 @@ checked_text!(
 
 fn client(text: &str) -> Result<(), Wrong> {
     if text.is_empty() || text.len() > CONFIG_CLIENT_ID_BYTES {
-        return Err("wants 1 to 128 characters".into());
+        return Err("expected 1 to 128 characters".into());
     }
     if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/@".contains(&byte)) {
         Ok(())
     } else {
-        Err("wants letters, digits, dots, underscores, hyphens, slashes and @".into())
+        Err("expected letters, digits, dots, underscores, hyphens, slashes and @".into())
     }
 }
 
@@ -136,14 +136,14 @@ impl FromStr for ValueKind {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let found = Self::ALL.into_iter().find(|kind| kind.as_str() == text);
-        let why = "wants string, number, boolean, json, text, binary or secret";
+        let why = "expected string, number, boolean, json, text, binary or secret";
         found.ok_or_else(|| ParseError::new("kind of value", text, why))
     }
 }
 
 /// Why a value with one of [`long_numbers`] is rejected.
 pub const LONG_NUMBER: &str =
-    "a whole number in it is longer than 64 bits and would lose digits; a string keeps them";
+    "it contains an integer longer than 64 bits, which would lose digits; use a string";
 
 /// The positions of integers in JSON that do not fit into 64 bits. JSON readers would round them.
 pub fn long_numbers(json: &[u8]) -> Vec<Range<usize>> {

@@ -161,7 +161,7 @@ impl FromStr for RequestId {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         // Only a UUID has this length.
         let found = if text.len() == UUID { uuid_of_version_7(text) } else { text.parse().ok().map(Self) };
-        found.ok_or_else(|| ParseError::new("RequestId", text, "wants a ULID or a UUIDv7"))
+        found.ok_or_else(|| ParseError::new("RequestId", text, "expected a ULID or a UUIDv7"))
     }
 }
 

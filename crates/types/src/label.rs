@@ -11,10 +11,10 @@ pub type Labels = BTreeMap<Name, LabelValue>;
 
 fn value(text: &str) -> Result<(), &'static str> {
     if text.is_empty() || text.len() > 63 {
-        return Err("wants 1 to 63 characters");
+        return Err("expected 1 to 63 characters");
     }
     if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
-        return Err("wants letters, digits, hyphens, underscores and dots only");
+        return Err("expected letters, digits, hyphens, underscores and dots only");
     }
     Ok(())
 }
@@ -29,7 +29,7 @@ checked_text!(
 /// # Errors
 /// There is no `=`, or one side is not valid.
 pub fn parse_label(text: &str) -> Result<(Name, LabelValue), ParseError> {
-    let wrong = || ParseError::new("label", text, "wants NAME=VALUE, as in disk=ssd");
+    let wrong = || ParseError::new("label", text, "expected NAME=VALUE, as in disk=ssd");
     let (name, value) = text.split_once('=').ok_or_else(wrong)?;
     Ok((name.parse()?, value.parse()?))
 }

@@ -103,10 +103,10 @@ pub(crate) use checked_text;
 fn label(text: &str) -> Result<(), &'static str> {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if text.is_empty() || text.len() > 63 {
-        return Err("wants 1 to 63 characters");
+        return Err("expected 1 to 63 characters");
     }
     if !text.bytes().all(inner) {
-        return Err("wants lower-case letters, digits and hyphens only");
+        return Err("expected lower-case letters, digits and hyphens only");
     }
     if text.starts_with('-') || text.ends_with('-') {
         return Err("must not begin or end with a hyphen");
@@ -126,12 +126,12 @@ checked_text!(
 
 pub(crate) fn host_name(text: &str) -> Result<(), &'static str> {
     if text.is_empty() || text.len() > 253 {
-        return Err("wants 1 to 253 characters");
+        return Err("expected 1 to 253 characters");
     }
     if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return Err("an address is not a host name");
     }
-    let why = "wants labels of lower-case letters, digits and hyphens, joined by dots";
+    let why = "expected labels of lower-case letters, digits and hyphens, joined by dots";
     text.split('.').try_for_each(|part| label(part).map_err(|_| why))
 }
 
@@ -144,7 +144,7 @@ fn digest(text: &str) -> Result<(), &'static str> {
     let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     match text.strip_prefix("sha256:") {
         Some(hex) if hex.len() == 64 && hex.bytes().all(is_digit) => Ok(()),
-        _ => Err("wants sha256: and 64 lower-case hexadecimal digits"),
+        _ => Err("expected sha256: and 64 lower-case hexadecimal digits"),
     }
 }
 
@@ -156,7 +156,7 @@ checked_text!(
 fn secret_key(text: &str) -> Result<(), &'static str> {
     let ok = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_';
     if text.is_empty() || text.len() > 128 || !text.bytes().all(ok) || text.as_bytes()[0].is_ascii_digit() {
-        return Err("wants upper-case letters, digits and underscores, not beginning with a digit");
+        return Err("expected upper-case letters, digits and underscores, not beginning with a digit");
     }
     Ok(())
 }

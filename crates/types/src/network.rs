@@ -68,7 +68,7 @@ impl FromStr for IpPrefix {
         let parsed =
             parts.and_then(|(address, length)| Self::new(address.parse().ok()?, length.parse().ok()?));
         parsed.ok_or_else(|| {
-            ParseError::new("network", text, "wants an address and a prefix length, as in 10.64.0.0/12")
+            ParseError::new("network", text, "expected an address and a prefix length, as in 10.64.0.0/12")
         })
     }
 }
@@ -124,7 +124,7 @@ impl Ranges {
         let private = [([10, 0], 8), ([172, 16], 12), ([192, 168], 16), ([100, 64], 10), ([198, 18], 15)];
         let private = private.map(|([a, b], length)| IpPrefix::v4(Ipv4Addr::new(a, b, 0, 0), length));
         within(text.parse()?, &private, NODE_IPV4_BITS).ok_or_else(|| {
-            ParseError::new("IPv4 range", text, "wants a private network of /8 to /21, as in 10.64.0.0/12")
+            ParseError::new("IPv4 range", text, "expected a private network of /8 to /21, as in 10.64.0.0/12")
         })
     }
 
@@ -137,7 +137,7 @@ impl Ranges {
             ParseError::new(
                 "IPv6 range",
                 text,
-                "wants a network of /8 to /63 in fd00::/8, as in fd12:3456:789a::/48",
+                "expected a network of /8 to /63 in fd00::/8, as in fd12:3456:789a::/48",
             )
         })
     }

@@ -84,7 +84,7 @@ impl Adoption {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
     /// Another log made it, which has not adopted the plan that is held.
-    #[error("it is of log {offered:?}, which has not adopted {held}")]
+    #[error("it is from log {offered:?}, which has not adopted {held}")]
     OtherLog {
         /// The log of the plan that is offered.
         offered: String,
@@ -92,7 +92,7 @@ pub enum Misfit {
         held: Held,
     },
     /// It is older.
-    #[error("it is of generation {offered}, and generation {held} is held: a plan never goes back")]
+    #[error("its generation {offered} is older than the current generation {held}")]
     Older {
         /// The generation offered.
         offered: Generation,
@@ -100,7 +100,7 @@ pub enum Misfit {
         held: Generation,
     },
     /// It has a higher generation but an older epoch: it comes from an abandoned branch of the log.
-    #[error("it is of epoch {offered}, and epoch {held} is held: its authority is over")]
+    #[error("its epoch {offered} is older than the current epoch {held}")]
     OlderEpoch {
         /// The epoch offered.
         offered: Epoch,

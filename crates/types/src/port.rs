@@ -12,7 +12,7 @@ pub struct PortRange {
 
 impl PortRange {
     pub(crate) const fn new(first: u16, last: u16) -> Self {
-        assert!(0 < first && first <= last, "a range has a port, and 0 is none");
+        assert!(0 < first && first <= last, "a port range must not be empty or include port 0");
         Self { first, last }
     }
 
@@ -42,7 +42,7 @@ impl FromStr for PortRange {
         });
         match ports {
             Some((first, last)) if 0 < first && first <= last => Ok(Self { first, last }),
-            _ => Err(ParseError::new("range of ports", text, "wants FIRST-LAST, as in 10000-29999")),
+            _ => Err(ParseError::new("port range", text, "expected FIRST-LAST, as in 10000-29999")),
         }
     }
 }

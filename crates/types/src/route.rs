@@ -12,7 +12,7 @@ fn host_pattern(text: &str) -> Result<(), &'static str> {
         Some(parent) if !parent.contains('.') => {
             Err("a wildcard needs two labels after it, as in *.shop.example")
         }
-        Some(_) if text.len() > 253 => Err("wants 1 to 253 characters"),
+        Some(_) if text.len() > 253 => Err("expected 1 to 253 characters"),
         Some(parent) => crate::name::host_name(parent),
         None if text.contains('*') => Err("a wildcard is the whole first label, as in *.shop.example"),
         None => crate::name::host_name(text),
@@ -58,12 +58,12 @@ fn path_prefix(text: &str) -> Result<(), &'static str> {
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     match segments.split('/') {
         _ if segments.is_empty() => Ok(()),
-        _ if text.len() > 256 => Err("wants at most 256 characters"),
-        _ if text.ends_with('/') => Err("leave out the last /: a prefix matches whole segments"),
+        _ if text.len() > 256 => Err("expected at most 256 characters"),
+        _ if text.ends_with('/') => Err("remove the trailing /: a prefix matches whole segments"),
         mut segments => segments.try_for_each(|segment| match segment {
             "" | "." | ".." => Err("a segment cannot be empty, . or .."),
             _ if segment.bytes().all(is_unreserved) => Ok(()),
-            _ => Err("wants letters, digits and - . _ ~ between slashes; it is a prefix, not a pattern"),
+            _ => Err("expected letters, digits and - . _ ~ between slashes; it is a prefix, not a pattern"),
         }),
     }
 }

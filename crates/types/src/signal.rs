@@ -57,7 +57,8 @@ impl FromStr for StopSignal {
             ParseError::new(
                 "signal",
                 text,
-                "wants a name or a number of signal(7), as in \"SIGINT\", \"QUIT\", \"SIGRTMIN+3\" or \"2\"",
+                "expected a name or a number of signal(7), as in \"SIGINT\", \"QUIT\", \"SIGRTMIN+3\" or \
+                 \"2\"",
             )
         })
     }

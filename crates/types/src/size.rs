@@ -34,14 +34,15 @@ impl FromStr for ByteSize {
         let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let (digits, unit) = (digits.trim_end(), &text[digits.len()..]);
         if unit.is_empty() {
-            return Err(error("wants a unit: B, Ki, Mi, Gi or Ti, as in \"256Mi\""));
+            return Err(error("expected a unit: B, Ki, Mi, Gi or Ti, as in \"256Mi\""));
         }
-        let (_, shift) = UNITS.iter().find(|(known, _)| *known == unit).ok_or_else(|| {
-            error("its unit is not known; the units are B, Ki, Mi, Gi and Ti, as in \"256Mi\"")
-        })?;
+        let (_, shift) = UNITS
+            .iter()
+            .find(|(known, _)| *known == unit)
+            .ok_or_else(|| error("unknown unit; the units are B, Ki, Mi, Gi and Ti, as in \"256Mi\""))?;
         let count: u64 =
-            digits.parse().map_err(|_| error("wants a whole number before the unit, as in \"256Mi\""))?;
-        count.checked_mul(1 << shift).map(Self).ok_or_else(|| error("is more than can be counted"))
+            digits.parse().map_err(|_| error("expected a whole number before the unit, as in \"256Mi\""))?;
+        count.checked_mul(1 << shift).map(Self).ok_or_else(|| error("is too large"))
     }
 }
 
@@ -106,7 +107,7 @@ impl<'de> Deserialize<'de> for MilliCpu {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         if from.is_human_readable() {
             Self::from_cores(f64::deserialize(from)?)
-                .ok_or_else(|| serde::de::Error::custom("cpu wants a number of cores from 0 to 1024"))
+                .ok_or_else(|| serde::de::Error::custom("cpu must be a number of cores from 0 to 1024"))
         } else {
             u32::deserialize(from).map(Self)
         }

@@ -46,33 +46,33 @@ impl Stages {
 fn stage(text: &str, before: u8) -> Result<RolloutStage, &'static str> {
     let (who, bake) = match text.split_once(':') {
         Some((who, bake)) => {
-            (who, Some(bake.parse::<DurationMs>().map_err(|_| "wants a time after the colon, as in 10%:5m")?))
+            (who, Some(bake.parse::<DurationMs>().map_err(|_| "expected a time after ':', as in 10%:5m")?))
         }
         None => (text, None),
     };
     if bake.is_some_and(|bake| bake > CONFIG_BAKE_TIME_MAX) {
-        return Err("wants stages of at most 30 days");
+        return Err("expected stages of at most 30 days");
     }
     let (mut clients, mut percent) = (BTreeSet::new(), None);
     for one in who.split(',').map(str::trim) {
         match one.strip_suffix('%') {
             Some(digits) => {
                 let share = digits.parse::<u8>().ok().filter(|share| (1..=100).contains(share));
-                let share = share.ok_or("wants a percentage from 1% to 100%")?;
+                let share = share.ok_or("expected a percentage from 1% to 100%")?;
                 if percent.replace(share).is_some() {
-                    return Err("wants one percentage in a stage");
+                    return Err("expected one percentage in a stage");
                 }
             }
             None => {
                 clients.insert(
                     one.parse::<ClientId>()
-                        .map_err(|_| "wants client ids and percentages, joined by commas")?,
+                        .map_err(|_| "expected client ids and percentages, joined by commas")?,
                 );
             }
         }
     }
     match percent {
-        Some(percent) if percent < before => Err("wants percentages that never fall from stage to stage"),
+        Some(percent) if percent < before => Err("percentages must not decrease from stage to stage"),
         percent => Ok(RolloutStage { clients, percent: percent.unwrap_or(before), bake }),
     }
 }
@@ -87,7 +87,7 @@ impl FromStr for Stages {
         let (mut stages, mut named) = (Vec::new(), 0);
         for one in text.split(';').map(str::trim) {
             if stages.len() == CONFIG_STAGES {
-                return Err(wrong("wants at most 16 stages"));
+                return Err(wrong("expected at most 16 stages"));
             }
             let before = stages.last().map_or(0, |stage: &RolloutStage| stage.percent);
             let stage = stage(one, before).map_err(wrong)?;
@@ -95,7 +95,7 @@ impl FromStr for Stages {
             stages.push(stage);
         }
         if named > CONFIG_NAMED_CLIENTS {
-            Err(wrong("wants at most 256 clients by name"))
+            Err(wrong("expected at most 256 clients by name"))
         } else {
             Ok(Self(stages.into()))
         }

@@ -93,10 +93,10 @@ impl FromStr for DurationMs {
         let (_, factor) = UNITS
             .iter()
             .find(|(name, _)| *name == unit)
-            .ok_or_else(|| error("wants a whole number and a unit: ms, s, m, h or d, as in \"5s\""))?;
+            .ok_or_else(|| error("expected a whole number and a unit: ms, s, m, h or d, as in \"5s\""))?;
         let count: u64 =
-            count.parse().map_err(|_| error("wants a whole number before the unit, as in \"5s\""))?;
-        count.checked_mul(*factor).map(Self).ok_or_else(|| error("is more than can be counted"))
+            count.parse().map_err(|_| error("expected a whole number before the unit, as in \"5s\""))?;
+        count.checked_mul(*factor).map(Self).ok_or_else(|| error("is too large"))
     }
 }
 

@@ -55,7 +55,7 @@ fn each_validation_error_has_a_message() {
         (leaf.pem(), key)
     };
     for ((chain, key), words) in [
-        ((leaf.clone(), other_key), "does not fit"),
+        ((leaf.clone(), other_key), "does not match"),
         ((format!("{issuer}{leaf}"), key.clone()), "out of order"),
         ((key.clone(), leaf.clone()), "no certificate found"),
         ((leaf.clone(), leaf.clone()), "no private key found"),

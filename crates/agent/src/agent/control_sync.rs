@@ -135,7 +135,7 @@ impl Inner {
         let permit = Arc::clone(readers).try_acquire_owned();
         let own = Arc::clone(self);
         tokio::spawn(async move {
-            let busy = async { "too many logs are read at once on this node\n".into() };
+            let busy = async { "too many concurrent log reads on this node\n".into() };
             let text = match &permit {
                 Err(_) => futures_util::stream::once(busy).boxed(),
                 Ok(_) => logs::answer(Arc::clone(&own.shared.containers.logs), request),
@@ -213,7 +213,7 @@ impl Inner {
                 match stored.expect("storing reports does not panic") {
                     Ok(()) => break backoff.reset(),
                     Err(error) => {
-                        tracing::warn!(%error, "reports cannot be stored, and are not sent until they are")
+                        tracing::warn!(%error, "cannot store reports; sending is paused")
                     }
                 }
                 sleep(backoff.next_wait()).await;
@@ -275,7 +275,7 @@ impl Inner {
                             backoff.reset();
                             continue;
                         }
-                        self.link_failed("report", &"the server confirmed nothing");
+                        self.link_failed("report", &"the server acknowledged no reports");
                     }
                     Err(error) => self.link_failed("report", &error),
                 }

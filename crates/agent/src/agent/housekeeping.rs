@@ -60,7 +60,7 @@ impl Inner {
         let table =
             || Table { instances: local.chain(remote).collect() }.avoiding(&self.silent_hosts.borrow());
         if let Err(error) = shared.dns.update(table) {
-            tracing::error!(%error, "cannot update the resolver of the instances; retrying");
+            tracing::error!(%error, "cannot update the DNS resolver; retrying");
         }
     }
 
@@ -68,7 +68,7 @@ impl Inner {
     pub(super) async fn enforce_firewall(self: Arc<Self>) {
         let monitor = RulesetMonitor::listen();
         if let Err(error) = &monitor {
-            tracing::warn!(%error, every = %AGENT_RECONCILE, "removed firewall rules are noticed late");
+            tracing::warn!(%error, every = %AGENT_RECONCILE, "cannot watch firewall rules; polling instead");
         }
         loop {
             self.shared.containers.network.enforce_firewall(self.link.servers()).await;
@@ -119,7 +119,7 @@ impl Inner {
             if found.is_none()
                 && let Err(error) = self.reserve.refill()
             {
-                tracing::debug!(%error, "cannot reserve room for the agent's records; retrying");
+                tracing::debug!(%error, "cannot reserve disk space for the agent's records; retrying");
             }
             if found != before {
                 tracing::warn!(pressure = ?found, "free space of {}", dir.display());

@@ -87,7 +87,7 @@ pub enum StartError {
     #[error(transparent)]
     Range(#[from] RangeError),
     /// The metrics address is reachable from the network.
-    #[error("metrics on {0}: they are served on loopback addresses only")]
+    #[error("metrics on {0}: only loopback addresses are allowed")]
     Metrics(SocketAddr),
     /// The permissions of a directory cannot be set.
     #[error("cannot make {} accessible to root only: {source}", path.display())]
@@ -423,7 +423,7 @@ impl Inner {
             let desired = plans.borrow_and_update().clone();
             match self.observe(&containers) {
                 Err(error) => {
-                    tracing::error!(%error, "cannot list the directories of instances; nothing is changed")
+                    tracing::error!(%error, "cannot list instance directories; making no changes")
                 }
                 Ok(observed) => {
                     // Before any instance starts: its programs must find the others.
@@ -464,7 +464,7 @@ impl Inner {
         if let Some(id) = owners.remove(&task) {
             self.supervised.lock().remove(&id);
             if let Err(error) = ended {
-                tracing::error!(instance = %id, %error, "the supervisor of an instance failed; it is restarted");
+                tracing::error!(instance = %id, %error, "instance supervisor failed; restarting it");
                 return self.list_containers().await;
             }
         }
@@ -477,7 +477,7 @@ impl Inner {
             match self.shared.containers.list().await {
                 Ok(found) => return found,
                 Err(error) => {
-                    tracing::error!(%error, "cannot list containers; nothing is changed until that works")
+                    tracing::error!(%error, "cannot list containers; making no changes")
                 }
             }
             tokio::time::sleep(backoff.next_wait()).await;

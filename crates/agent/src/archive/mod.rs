@@ -209,7 +209,7 @@ impl Read for Strict<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let length = self.from.read(into)?;
         if length == 0 && !into.is_empty() {
-            return Err(io::Error::other("the archive ends too early"));
+            return Err(io::Error::other("unexpected end of archive"));
         }
         let left = self.allowed.get().checked_sub(length as u64);
         self.allowed.set(left.ok_or_else(|| io::Error::other("a header of the archive is too long"))?);
@@ -243,7 +243,7 @@ fn put(entry: &mut Entry<'_, impl Read>, top: &File, path: &Path, owners: Owners
     };
     let id = |id: u64| {
         let id = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
-        id.ok_or_else(|| io::Error::other("its owner has no valid number"))
+        id.ok_or_else(|| io::Error::other("invalid owner ID"))
     };
     let ((user, group), mask) = match owners {
         Owners::Caller => ((None, None), 0o1777),

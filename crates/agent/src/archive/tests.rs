@@ -94,7 +94,7 @@ fn truncated_archive_fails_and_keeps_old_file() {
     for length in [0, 100, 512, 1024, 512 + 2048] {
         assert_eq!(fs::read(to.join("file")).unwrap(), b"old");
         let error = unpacked(&archive[..length], &to, "").unwrap_err();
-        assert!(error.to_string().contains("ends too early"), "{length}: {error}");
+        assert!(error.to_string().contains("unexpected end"), "{length}: {error}");
         assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
     }
 }

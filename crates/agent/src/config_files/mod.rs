@@ -110,7 +110,7 @@ impl ConfigFiles {
                     (None, Source::Nothing) => "no server has sent it yet".to_owned(),
                     _ => "its files cannot be written; see the agent's log".to_owned(),
                 };
-                let text = format!("configuration {path} is not here yet: {why}");
+                let text = format!("configuration {path} is not available yet: {why}");
                 return Err(StartError::new(Reason::ConfigMissing, &text));
             }
         }

@@ -142,7 +142,7 @@ impl ResolverSupervisor {
                     self.is_started.send_replace(true);
                     self.watch(&found).await;
                     add_one(&self.restarts);
-                    tracing::warn!("the resolver of the instances has ended; it is started again");
+                    tracing::warn!("the DNS resolver exited; restarting it");
                     None
                 }
                 other => other,
@@ -172,7 +172,7 @@ impl ResolverSupervisor {
     }
 
     fn start(&self, helper: &Helper, sockets: &mut Option<Sockets>) -> Result<Process, String> {
-        let failed = |error: io::Error| format!("the resolver of the instances cannot be started: {error}");
+        let failed = |error: io::Error| format!("cannot start the DNS resolver: {error}");
         if sockets.is_none() {
             *sockets = Some(Sockets::bind(self.gateway)?);
         }
@@ -192,18 +192,18 @@ impl ResolverSupervisor {
                     let servers = report.servers.iter().map(|server| server.ip().to_string());
                     let servers = servers.collect::<Vec<_>>().join(", ");
                     Some(format!(
-                        "instances cannot resolve names outside: no nameserver of this host answers ({servers}); \
-                         see /etc/resolv.conf, which is read again when it changes"
+                        "instances cannot resolve external names: no nameserver of this host answers \
+                         ({servers}); see /etc/resolv.conf, which is read again when it changes"
                     ))
                 }
-                (None, _) => Some("the resolver of the instances does not answer".to_owned()),
+                (None, _) => Some("the DNS resolver is not responding".to_owned()),
                 _ => None,
             };
             silent = report.as_ref().map(|report| report.silent).or(silent);
             let has_changed = self.status.lock().trouble != trouble;
             match &trouble {
                 Some(trouble) if has_changed => tracing::error!("{trouble}"),
-                None if has_changed => tracing::info!("the resolver of the instances works"),
+                None if has_changed => tracing::info!("the DNS resolver is healthy"),
                 _ => {}
             }
             *self.status.lock() = Status { report, trouble };
@@ -263,12 +263,12 @@ impl Sockets {
         listen().map_err(|error| {
             let advice = match error.kind() {
                 io::ErrorKind::AddrInUse => {
-                    "; a nameserver on this host listens on all addresses: let it listen on its own alone \
+                    "; a nameserver on this host listens on all addresses: bind it to specific addresses \
                      (dnsmasq: bind-dynamic and except-interface=lo, unbound: interface, BIND: listen-on)"
                 }
                 _ => "",
             };
-            format!("instances cannot resolve names: {address} cannot be listened on: {error}{advice}")
+            format!("instances cannot resolve names: cannot listen on {address}: {error}{advice}")
         })
     }
 }

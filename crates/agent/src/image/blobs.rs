@@ -66,7 +66,7 @@ impl Blobs {
                     Some(file)
                 }
                 _ => {
-                    tracing::warn!(path = %path.display(), "a cached blob is damaged and is fetched again");
+                    tracing::warn!(path = %path.display(), "cached blob is corrupt; downloading it again");
                     let _may_be_missing = fs::remove_file(&path);
                     None
                 }
@@ -124,6 +124,6 @@ where
 {
     match spawn_blocking(work).await {
         Ok(done) => done.map_err(Into::into),
-        Err(error) => Err(PullError::Interrupted(format!("its task has failed: {error}"))),
+        Err(error) => Err(PullError::Interrupted(format!("background task failed: {error}"))),
     }
 }

@@ -201,9 +201,7 @@ async fn fetch(
         // The resumed part may be damaged. The next attempt starts from zero.
         Err(FetchError::Mismatch { .. } | FetchError::Invalid { .. }) if before > 0 => {
             fs::remove_file(path)?;
-            Err(PullError::Interrupted(
-                "an incomplete download of a layer was damaged and starts again".into(),
-            ))
+            Err(PullError::Interrupted("partial layer download is corrupt; restarting it".into()))
         }
         fetched => {
             fetched?;

@@ -53,7 +53,7 @@ impl fmt::Display for ImageError {
             ImageErrorKind::Invalid => ("cannot be used", "build it again and deploy that"),
             ImageErrorKind::DiskFull => (
                 "does not fit on this host's disk",
-                "make space there, or give the agent a --data-dir on a larger disk",
+                "free disk space, or give the agent a --data-dir on a larger disk",
             ),
             ImageErrorKind::Store => ("cannot be stored on this host", "retrying"),
         };

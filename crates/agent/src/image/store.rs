@@ -203,7 +203,7 @@ impl ImageStore {
         async move {
             task.await.unwrap_or_else(|error| {
                 store.state.lock().pulls.remove(&key);
-                Err(PullError::Interrupted(format!("its task has failed: {error}")).about(&key.0))
+                Err(PullError::Interrupted(format!("background task failed: {error}")).about(&key.0))
             })
         }
         .boxed()
@@ -515,7 +515,7 @@ impl Inner {
         for entry in fs::read_dir(self.dir.join(what))? {
             let path = entry?.path();
             if !is_complete(&path) {
-                tracing::warn!(path = %path.display(), "incomplete content of the image cache is deleted");
+                tracing::warn!(path = %path.display(), "deleting incomplete image cache content");
                 let gone = self.scratch("gone");
                 fs::rename(&path, &gone)?;
                 remove_tree(&gone)?;

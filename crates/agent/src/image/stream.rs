@@ -133,7 +133,7 @@ impl<'a> Stream<'a> {
         while let Ok(next) = self.pieces.recv() {
             self.budget.copy(next?.len() as u64)?;
         }
-        let found = self.hash.join().map_err(|_| PullError::Interrupted("hashing it has failed".into()))?;
+        let found = self.hash.join().map_err(|_| PullError::Interrupted("hashing failed".into()))?;
         if found == *diff_id {
             return Ok(());
         }

@@ -206,7 +206,7 @@ impl<'a> Members<'a> {
             EntryType::GNUSparse => return Err(malformed("it has a sparse file, which is not supported")),
             other => {
                 return Err(malformed(&format!(
-                    "it has a member of the unknown type {:?}",
+                    "it has an entry of unknown type {:?}",
                     other.as_byte() as char
                 )));
             }
@@ -218,7 +218,7 @@ impl<'a> Members<'a> {
         let id = |extended: Option<u64>, plain: Option<u64>| {
             let id = extended.or(plain).and_then(|id| u32::try_from(id).ok());
             // For the kernel the largest number means "do not change".
-            id.filter(|id| *id != u32::MAX).ok_or_else(|| malformed("an owner is not a number that fits"))
+            id.filter(|id| *id != u32::MAX).ok_or_else(|| malformed("owner ID is invalid or out of range"))
         };
         let mode = number(header, MODE, header.mode()).ok_or_else(|| malformed("a mode is not a number"))?;
         let seconds = extended.mtime.or(number(header, MTIME, header.mtime())).unwrap_or(0);

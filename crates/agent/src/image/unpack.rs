@@ -66,7 +66,7 @@ fn unpack(tree: &Tree, member: &Member, members: &mut Members<'_>) -> Result<(),
         Kind::HardLink => hard_link(tree, &parts, member, members.budget()),
         Kind::Pipe => pipe(tree, &tree.entry(&parts, members.budget())?, member),
         Kind::Device => {
-            tracing::debug!(path = %String::from_utf8_lossy(&member.path), "a device in an image is skipped");
+            tracing::debug!(path = %String::from_utf8_lossy(&member.path), "skipping a device in an image");
             Ok(())
         }
     }

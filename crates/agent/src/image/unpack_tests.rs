@@ -296,7 +296,7 @@ fn whiteouts_do_not_reach_outside() {
     assert!(!bench.has("self"));
     for name in [".wh.", ".wh...", ".wh.."] {
         let why = Bench::new().refusal(&[archive(&[]), archive(&[file(name, "")])]);
-        assert!(why.contains("own entry"), "{name}: {why}");
+        assert!(why.contains("invalid whiteout"), "{name}: {why}");
     }
     let why = Bench::new().refusal(&[archive(&[]), archive(&[file("../.wh.file", "")])]);
     assert!(why.contains("would leave"), "{why}");

@@ -31,7 +31,7 @@ pub(crate) fn read<'a>(parts: &[&'a [u8]]) -> Result<Whiteout<'a>, PullError> {
     }
     match last.strip_prefix(PREFIX) {
         None => Ok(Whiteout::No),
-        Some(b"" | b"." | b"..") => Err(PullError::Image("it deletes a directory's own entry".into())),
+        Some(b"" | b"." | b"..") => Err(PullError::Image("it has an invalid whiteout entry".into())),
         Some(name) => Ok(Whiteout::Name(name)),
     }
 }

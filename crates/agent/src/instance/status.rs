@@ -35,10 +35,10 @@ impl InstanceStatus {
     pub(crate) fn notes(&self, unclean_stop: Option<String>) -> Vec<String> {
         let killed = match self.oom_kills {
             0 => None,
-            1 => Some("1 process was killed at its memory cap; it went on".to_owned()),
-            count => Some(format!("{count} processes were killed at its memory cap; it went on")),
+            1 => Some("1 process was killed at its memory cap; the instance survived".to_owned()),
+            count => Some(format!("{count} processes were killed at its memory cap; the instance survived")),
         };
-        let unclean_stop = unclean_stop.map(|text| format!("the instance before it {text}"));
+        let unclean_stop = unclean_stop.map(|text| format!("the previous instance {text}"));
         let all = self.lost_at_restart.iter().chain(&self.wrong_routes).cloned();
         let all = all.chain(killed).chain(unclean_stop).chain(self.notes.iter().cloned());
         all.take(limits::INSTANCE_NOTES).collect()
@@ -78,8 +78,8 @@ mod tests {
             (2, 0, 1)
         );
         let notes = status.notes(Some("was slow".into()));
-        assert_eq!(notes[0], "3 processes were killed at its memory cap; it went on");
-        assert_eq!(notes[1..], ["the instance before it was slow", "a note"]);
+        assert_eq!(notes[0], "3 processes were killed at its memory cap; the instance survived");
+        assert_eq!(notes[1..], ["the previous instance was slow", "a note"]);
     }
 
     #[test]

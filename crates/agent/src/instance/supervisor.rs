@@ -152,7 +152,7 @@ impl Supervisor {
             if let (Some(_), Some(started)) = (&run, self.shared.containers.started_with(self.id))
                 && started.spec != *spec
             {
-                tracing::info!(instance = %self.id, "its specification has changed; it is restarted");
+                tracing::info!(instance = %self.id, "instance spec changed; restarting it");
                 self.stop(run.take()).await;
             }
             let is_adopted = run.is_some();
@@ -365,7 +365,7 @@ impl Supervisor {
         // One with volumes can run nowhere else, and their room is reserved.
         let is_new = is_new && spec.volumes.is_empty();
         if let (true, Some(reason)) = (is_new, *shared.pressure.borrow()) {
-            return Err(StartError::new(reason, &"the host takes no new instances until it has space again"));
+            return Err(StartError::new(reason, &"the host is too low on disk space for new instances"));
         }
         let image = shared.images.ensure_as(&spec.image, shared.secrets.login(self.id, spec)).await;
         let image = image.map_err(|error| {

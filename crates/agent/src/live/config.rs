@@ -124,7 +124,7 @@ async fn fm_cfg9_config_updates_live_and_survives_power_loss() {
     host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
     let waits = |change: &Change| matches!(change, Change::Waiting { reason: Reason::ConfigMissing, .. });
     let why = host.control.wait_for(id, "waiting for its values", waits).await;
-    assert!(format!("{why:?}").contains("configuration shop/prod is not here yet"), "{why:?}");
+    assert!(format!("{why:?}").contains("configuration shop/prod is not available yet"), "{why:?}");
     board.port.send_replace(1);
     host.control.wait_ready(id).await;
     reads(&spec, 1).await;

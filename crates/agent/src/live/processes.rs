@@ -70,7 +70,7 @@ async fn init_reaps_orphans_forwards_signals_reports_early_exit() {
     let Change::Crashed { detail, .. } = host.control.wait_for(background, "ended", crashed).await else {
         unreachable!("it was waited for")
     };
-    assert!(detail.contains("while nginx still ran") && detail.contains("daemon off"), "{detail}");
+    assert!(detail.contains("while nginx kept running") && detail.contains("daemon off"), "{detail}");
 
     let log_of = |id| std::fs::read_to_string(&host.paths().instance(id).log).unwrap_or_default();
     wait_until("all have said so", || {

@@ -197,7 +197,7 @@ impl Store {
         origin.run = None;
         origin.ended = Some((now, how.to_owned()));
         if let Err(error) = write_origin(dir, &origin) {
-            tracing::warn!(instance = %id, %error, "cannot record in its log how it ended");
+            tracing::warn!(instance = %id, %error, "cannot write the exit reason to the instance log");
         }
     }
 

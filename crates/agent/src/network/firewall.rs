@@ -154,7 +154,7 @@ impl Firewall {
                 (Ok(_), Ok(_)) => {
                     tracing::warn!(
                         table,
-                        "firewall rules were deleted or changed by another program; they are loaded again"
+                        "firewall rules were deleted or changed by another program; reloading them"
                     )
                 }
                 (Err(_), Ok(_)) => tracing::info!(table, "firewall rules are loaded"),

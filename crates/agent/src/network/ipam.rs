@@ -57,12 +57,13 @@ const ROUTES: [&str; 6] = ["-json", "-4", "route", "show", "table", "all"];
 pub enum RangeError {
     /// The configured range is too small, too large, or reserved.
     #[error(
-        "instances cannot have the addresses {0}: wants a private network of /{first} to /{last}, as in 10.200.0.0/20",
+        "invalid instance address range {0}: expected a private network of /{first} to /{last}, as in \
+         10.200.0.0/20",
         first = NAMED_BITS.start(), last = NAMED_BITS.end()
     )]
     Unfit(Ipv4Net),
     /// The host already uses it.
-    #[error("the address range {range} is used by this host already ({by}); {}", advice(*free))]
+    #[error("the address range {range} is already in use on this host ({by}); {}", advice(*free))]
     Taken {
         /// The configured range.
         range: Ipv4Net,

@@ -33,7 +33,7 @@ impl KeyPair {
             Err(error) => return Err(file_error(path, &error)),
         };
         if PublicKey::try_from(private.clone()).is_err() {
-            return Err(file_error(path, &"not a key; delete it, and a new one is made"));
+            return Err(file_error(path, &"invalid key; delete the file to generate a new one"));
         }
         Self::of(private).await.map(Some)
     }

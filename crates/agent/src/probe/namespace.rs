@@ -46,7 +46,7 @@ impl Namespace {
         let family = if to.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let (answer, socket) = oneshot::channel();
         let request = Request { namespace: self.clone(), family, answer };
-        let gone = || io::Error::other("the thread that creates sockets has ended");
+        let gone = || io::Error::other("the socket thread exited");
         creator()?.send(request).await.map_err(|_| gone())?;
         let socket = socket.await.map_err(|_| gone())??;
         Ok(TcpSocket::from_std_stream(socket.into()))

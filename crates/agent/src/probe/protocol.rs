@@ -83,14 +83,12 @@ pub(crate) fn mismatch(host: &str, port: u16, needed: Protocol, found: Option<Pr
         (Protocol::Http(_), Some(HTTP1)) => "set protocol = \"http\" on the port",
         (Protocol::Http(_), Some(HTTP2)) => "set protocol = \"h2c\" on the port",
         (Protocol::Http(_), Some(_)) => "turn off TLS in the app, or set mode = \"tls\" on the route",
-        (Protocol::Http(_), None) => {
-            "give the route a port of its own (mode = \"tcp\") if that is another protocol"
-        }
-        (_, Some(HTTP1)) => "set mode = \"http\" on the route, and the edge does TLS",
+        (Protocol::Http(_), None) => "for other protocols, give the route a dedicated port (mode = \"tcp\")",
+        (_, Some(HTTP1)) => "set mode = \"http\" on the route so that the edge terminates TLS",
         (_, Some(HTTP2)) => "set mode = \"http\" on the route and protocol = \"h2c\" on the port",
-        (_, _) => "let the app speak TLS there, or give the route a port of its own (mode = \"tcp\")",
+        (_, _) => "enable TLS in the app, or give the route a dedicated port (mode = \"tcp\")",
     };
-    let found = found.map_or("does not answer in it".to_owned(), |found| format!("speaks {found}"));
+    let found = found.map_or("does not speak it".to_owned(), |found| format!("speaks {found}"));
     format!(
         "the route {host} needs {needed} at port {port}, and the app {found}: its clients get no answer; {advice}"
     )

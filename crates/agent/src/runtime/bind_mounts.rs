@@ -82,9 +82,7 @@ pub(crate) fn prepare(
         });
         let owner = owner.transpose()?;
         let content = open_in(root, path, OFlags::DIRECTORY, ResolveFlags::empty()).map_err(|error| {
-            invalid(&format!(
-                "the image has something else than a directory there ({error}); choose another path"
-            ))
+            invalid(&format!("the path is not a directory in the image ({error}); choose another path"))
         })?;
         let top = Top { dir: &bind.source, content, owner, user };
         if top.prepare(access).map_err(|error| unavailable(path, &error))? && is_apart {
@@ -107,7 +105,7 @@ fn are_apart(binds: &[Bind], root: &Path) -> bool {
 fn unavailable(path: &str, error: &io::Error) -> StartError {
     let why = match error.kind() {
         io::ErrorKind::StorageFull => {
-            "what the image has there does not fit into it; enlarge it with `holdfast volumes grow`"
+            "the image's files at that path do not fit in the volume; enlarge it with `holdfast volumes grow`"
                 .to_owned()
         }
         _ => format!("it cannot be prepared: {error}"),

@@ -465,7 +465,9 @@ impl Containers {
         let mut notes = exit_reason::notes(&run.spec, run.stop_signal.as_deref(), self.max_open_files);
         if run.spec.init && !self.tools.init.exists() {
             notes.push(
-                "it has no init, which reaps processes: apt-get install -y tini, and restart it".into(),
+                "no init process to reap zombies: run apt-get install -y tini and restart the \
+                 instance"
+                    .into(),
             );
         }
         notes

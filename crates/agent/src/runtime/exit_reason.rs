@@ -67,7 +67,8 @@ fn in_background(survivors: &[String]) -> String {
     };
     names.truncate(5);
     format!(
-        "it went into the background: its first process ended with 0 while {} still ran; run it in the foreground{how}",
+        "it went into the background: its main process exited with 0 while {} kept running; run it in the \
+         foreground{how}",
         names.join(", ")
     )
 }
@@ -84,8 +85,8 @@ pub(crate) fn replaces(entrypoint: &[String]) -> Option<String> {
 /// The message about an instance that did not stop in time.
 pub(crate) fn killed_after_grace(programs: &[String], signal: StopSignal, grace: DurationMs) -> String {
     let hint = server_hints::slow_stop(programs)
-        .unwrap_or("set stop_signal to one that ends it, or a longer stop_grace");
-    format!("still ran {grace} after {signal} and was killed: {hint}")
+        .unwrap_or("set stop_signal to a signal that stops it, or increase stop_grace");
+    format!("was still running {grace} after {signal} and was killed: {hint}")
 }
 
 /// The message about an instance whose shell ended at the signal, which killed its other processes.
@@ -146,7 +147,7 @@ mod tests {
         let survivors = ["nginx".to_owned(), "nginx".to_owned()];
         let run = Run { status: Some(0), survivors: &survivors, ..Run::default() };
         let detail = classify(run).detail;
-        assert!(detail.contains("while nginx still ran") && detail.contains("daemon off"), "{detail}");
+        assert!(detail.contains("while nginx kept running") && detail.contains("daemon off"), "{detail}");
         assert_eq!(classify(Run { status: Some(1), ..run }).detail, "exit status 1");
         assert_eq!(of(Some(0), 0).detail, "exit status 0");
     }
@@ -168,7 +169,7 @@ mod tests {
             DurationMs::from_secs(10),
         );
         assert!(
-            text.starts_with("still ran 10s after SIGTERM") && text.contains("--graceful-timeout"),
+            text.starts_with("was still running 10s after SIGTERM") && text.contains("--graceful-timeout"),
             "{text}"
         );
         let text = cut_off(&names("dash sh"), &names("dash gunicorn"), StopSignal::TERM);

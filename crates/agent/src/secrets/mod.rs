@@ -113,7 +113,8 @@ impl Secrets {
             Ok(Ok(answer)) => {
                 let text = serde_json::to_string(&answer.login).expect("two texts");
                 if let Err(error) = logins.put(id, &text, &OsRandom) {
-                    tracing::warn!(%error, "cannot store the login of a registry; it is missing when no server answers");
+                    tracing::warn!(%error, "cannot store the login of a registry; it will be unavailable \
+                        while no server is reachable");
                 }
                 answer.login
             }

@@ -33,14 +33,14 @@ pub enum OpenError {
     #[error("the stored plan cannot be read: {0}")]
     Slot(#[from] SlotError),
     /// A newer version has written it.
-    #[error("the stored plan has version {0}, which is newer than this program; use the newer program")]
+    #[error("the stored plan has version {0}, which is newer than this binary supports; upgrade holdfast")]
     Newer(u32),
     /// It is not a plan.
     #[error("the stored plan is invalid: {0}")]
     Malformed(serde_json::Error),
     /// It belongs to another node or cluster.
     #[error(
-        "the stored plan is of node {node} in cluster {cluster}; this data directory belongs to another node"
+        "the stored plan is for node {node} in cluster {cluster}; this data directory belongs to another node"
     )]
     Foreign {
         /// The node of the plan.
@@ -156,7 +156,7 @@ fn check(plan: &NodePlan) -> Result<(), Refusal> {
     let mut addresses = BTreeSet::new();
     for (id, planned) in &plan.instances {
         let why = problem(&planned.spec)
-            .or_else(|| (!addresses.insert(planned.spec.address)).then_some("has the address of another"));
+            .or_else(|| (!addresses.insert(planned.spec.address)).then_some("has a duplicate address"));
         if let Some(why) = why {
             return Err(Refusal::Invalid { instance: *id, why });
         }
@@ -168,7 +168,7 @@ fn problem(spec: &InstanceSpec) -> Option<&'static str> {
     let is_invalid_name = |name: &String| name.is_empty() || name.contains(['=', '\0']);
     let all_text = spec.command.iter().chain(&spec.args).chain(spec.variables.values());
     if !is_usable(spec.address) {
-        Some("has an address that an instance cannot have")
+        Some("has an invalid address")
     } else if !(limits::MEMORY_MIN..=limits::MEMORY_MAX).contains(&spec.memory) {
         Some("has a memory limit out of range")
     } else if spec.command.len() + spec.args.len() > limits::ARGUMENTS

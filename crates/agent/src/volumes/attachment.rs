@@ -120,7 +120,7 @@ impl Attachment {
 
     /// What an instance that is prepared reports while it is not the writer.
     pub(crate) fn in_use() -> StartError {
-        StartError::new(Reason::VolumeInUse, &"it is prepared, and starts when its volumes are released")
+        StartError::new(Reason::VolumeInUse, &"waiting for its volumes to be released")
     }
 
     /// Mounts the volumes for a container. Their writer first grows those that waited for that.
@@ -134,7 +134,7 @@ impl Attachment {
                 let grown =
                     claim.volume.on_thread(|volume| volume.operate(|life| life.grow(Load::Idle))).await;
                 if let Err(error) = grown {
-                    tracing::warn!(volume = %mount.volume, %error, "cannot grow; it is used at its old size");
+                    tracing::warn!(volume = %mount.volume, %error, "cannot grow the volume; size unchanged");
                 }
             }
             claim.mount().await?;
@@ -178,7 +178,7 @@ impl Attachment {
                 record.jobs.mark_used(SystemClock.now());
             });
             if let Err(error) = stored.await {
-                tracing::warn!(volume = %volume.id, %error, "its writer cannot be stored");
+                tracing::warn!(volume = %volume.id, %error, "cannot record the volume's writer");
             }
         }
         self.volumes().find_map(|volume| volume.obstacle()).map_or(Ok(()), Err)

@@ -65,7 +65,7 @@ impl Volumes {
                 }
             };
             if let Err(error) = answered {
-                tracing::warn!(volume = %ask.volume, %error, "the answer to a copy was not delivered");
+                tracing::warn!(volume = %ask.volume, %error, "cannot deliver the copy response");
             }
         });
     }
@@ -74,7 +74,7 @@ impl Volumes {
         let volume = self.get(id).ok_or("its node does not have the volume yet")?;
         let mut all = self.copies.0.lock();
         if all.len() >= VOLUME_COPIES {
-            return Err(format!("its node runs {} copies already; wait for one", all.len()));
+            return Err(format!("its node runs {} copies already; wait for one to finish", all.len()));
         }
         if all.insert(id) {
             Ok(Running { all: Arc::clone(&self.copies.0), volume })
@@ -95,7 +95,7 @@ fn copy_out(Running { volume, .. }: &Running, path: &str, to: &mut dyn Write) ->
     let dir = pool.mount_copy(volume.id).map_err(io::Error::other);
     let packed = dir.and_then(|dir| archive::pack(&open_top(&dir)?, path.as_ref(), to));
     if let Err(error) = pool.delete(holdfast_pool::Image::Copy(volume.id)) {
-        tracing::warn!(volume = %volume.id, %error, "the snapshot of a copy stays until the next copy or start");
+        tracing::warn!(volume = %volume.id, %error, "cannot remove the copy's snapshot; retrying later");
     }
     packed
 }

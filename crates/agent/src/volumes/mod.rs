@@ -103,7 +103,7 @@ impl Volumes {
         let Context { disk, paths, .. } = &*self.context;
         let record = RecordStore::open(Arc::clone(disk), Arc::new(SystemClock), &paths.volumes, id)
             .inspect_err(
-                |error| tracing::error!(volume = %id, %error, "it is left alone until this is mended"),
+                |error| tracing::error!(volume = %id, %error, "skipping the volume until this is fixed"),
             )?;
         let volume = Arc::new(Volume::new(id, Arc::clone(&self.context), plan.clone(), record));
         self.all.lock().insert(id, Arc::clone(&volume));

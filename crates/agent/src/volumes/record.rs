@@ -51,7 +51,7 @@ pub(crate) enum RecordError {
     Slot(#[from] SlotError),
     /// A newer version has written it.
     #[error(
-        "the record of the volume has version {0}, which is newer than this program; use the newer program"
+        "the record of the volume has version {0}, which is newer than this binary supports; upgrade holdfast"
     )]
     Newer(u32),
     /// It is not a record.
@@ -82,7 +82,7 @@ impl RecordStore {
         disk.sync_dir(dir).map_err(SlotError::from)?;
         let loaded = match slot.load() {
             Err(error @ SlotError::Damaged { .. }) => {
-                tracing::error!(volume = %id, %error, "its record is rebuilt from the plan and the pool");
+                tracing::error!(volume = %id, %error, "rebuilding the volume record from the plan and pool");
                 None
             }
             loaded => loaded?,

@@ -152,7 +152,8 @@ impl Volume {
         let mut claim = self.claim();
         if !claim.make_exclusive(Holder::Copy) {
             return Err(
-                "an instance or another copy has the volume; scale its process to 0 or detach it first"
+                "the volume is in use by an instance or another copy; scale its process to 0 or detach it \
+                 first"
                     .into(),
             );
         }

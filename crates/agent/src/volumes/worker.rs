@@ -45,7 +45,7 @@ pub(super) async fn run(volume: Arc<Volume>) {
             return;
         }
         if let Some(ended) = running.as_mut().and_then(|jobs| jobs.task.try_join_next()) {
-            tracing::error!(volume = %volume.id, ?ended, "its jobs ended; they are restarted");
+            tracing::error!(volume = %volume.id, ?ended, "volume jobs exited; restarting them");
             running = None;
         }
         let is_writable = is_planned && volume.obstacle().is_none();
@@ -57,7 +57,7 @@ pub(super) async fn run(volume: Arc<Volume>) {
             Ok(()) if is_due => backoff.reset(),
             Ok(()) => {}
             Err(error) if is_due => {
-                tracing::warn!(volume = %volume.id, %error, "it is not as planned; retrying");
+                tracing::warn!(volume = %volume.id, %error, "cannot reconcile the volume; retrying");
                 retry_at = Instant::now() + backoff.next_wait();
             }
             Err(_logged_when_due) => {}
@@ -75,7 +75,7 @@ async fn step(volume: &Arc<Volume>, jobs: Option<&mut Option<Jobs>>) -> Result<(
     if let Some(why) = damage {
         // A full disk must not keep a damaged volume from being deleted.
         if let Err(error) = volume.on_thread(move |volume| volume.operate(|life| life.damaged(&why))).await {
-            tracing::debug!(volume = %volume.id, %error, "its damage cannot be stored; retrying");
+            tracing::debug!(volume = %volume.id, %error, "cannot record volume damage; retrying");
         }
     }
     let advanced = match jobs {

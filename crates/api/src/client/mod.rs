@@ -45,7 +45,7 @@ pub enum ClientError {
         why: String,
     },
     /// The request was sent at least in part, and the answer is incomplete: it may have been executed.
-    #[error("the connection to {server} was lost before a whole answer came: {why}")]
+    #[error("the connection to {server} was lost before the response was complete: {why}")]
     Unknown {
         /// The server.
         server: String,
@@ -56,7 +56,7 @@ pub enum ClientError {
     #[error(transparent)]
     Problem(#[from] Box<Problem>),
     /// The answer does not conform to this API.
-    #[error("{server} gave an answer that is not Holdfast's: {why}")]
+    #[error("{server} did not return a Holdfast response: {why}")]
     BadAnswer {
         /// The server.
         server: String,
@@ -299,9 +299,9 @@ impl Wire {
         let connect = tokio::time::timeout(limits::CLIENT_CONNECT.into(), TcpStream::connect(address));
         let why = match connect.await {
             Ok(Ok(_)) => format!(
-                "a program listens there and does not prove that it is a server of this machine ({why}); restart a \
-                 server of an earlier version; through a tunnel, or where the server does not run as root, name it with \
-                 its fingerprint: https://{address}#sha256=…"
+                "the program listening there does not prove that it is a local Holdfast server ({why}); \
+                 restart the server if it is an older version; through a tunnel, or if the server does not \
+                 run as root, pass its fingerprint: https://{address}#sha256=…"
             ),
             Ok(Err(error)) => innermost(&error),
             Err(_) => format!("no answer within {}", limits::CLIENT_CONNECT),
@@ -452,12 +452,11 @@ fn with_clocks(mut problem: Problem, clocks: Option<String>) -> Problem {
 fn about_tls(why: &str, pin: Option<Fingerprint>) -> Option<&'static str> {
     if pin.is_none() && why.contains("UnknownIssuer") {
         return Some(
-            ": no root of this machine knows it; name it with its fingerprint, as the server shows it: URL#sha256=…",
+            ": it is not signed by a trusted CA; pass the fingerprint that the server prints: URL#sha256=…",
         );
     }
-    why.contains("InvalidContentType").then_some(
-        ": it speaks no TLS; a server that listens on a loopback address only is named with http://",
-    )
+    why.contains("InvalidContentType")
+        .then_some(": it does not use TLS; use http:// for a server that listens only on loopback")
 }
 
 /// The innermost cause: "connection refused" instead of "error sending request".

@@ -38,7 +38,7 @@ impl Client {
         let mut cookies =
             cookies.filter_map(|value| Some(value.to_str().ok()?.split(';').next()?.to_owned()));
         let (cookie, device) = (cookies.next(), cookies.next());
-        let Some(cookie) = cookie else { return Err(wire.bad(status, "no cookie came with it".into())) };
+        let Some(cookie) = cookie else { return Err(wire.bad(status, "missing session cookie".into())) };
         let answer = wire.answer(response).await?;
         Ok(Session { wire, cookie: Cookie(cookie), device, answer })
     }

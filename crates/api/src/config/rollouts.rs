@@ -178,7 +178,7 @@ impl ClientRow {
         }
         let lines = totals.into_iter().map(|((namespace, release), (all, unwell))| {
             let clients = if all == 1 { "client" } else { "clients" };
-            let unwell = if unwell == 0 { String::new() } else { format!(", {unwell} not well") };
+            let unwell = if unwell == 0 { String::new() } else { format!(", {unwell} unhealthy") };
             format!("release {release} of {namespace}: {all} {clients}{unwell}")
         });
         lines.collect()

@@ -233,10 +233,10 @@ impl LayerSays {
     /// Its display name.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Holds => "this holds",
-            Self::Shadowed => "hidden by a nearer one",
+            Self::Holds => "in effect",
+            Self::Shadowed => "overridden",
             Self::Deletes => "no value, and none inherited",
-            Self::Inherits => "nothing any more",
+            Self::Inherits => "override removed",
             Self::Nothing => "nothing",
         }
     }

@@ -103,7 +103,7 @@ async fn fm_b_a_restore_that_is_killed_leaves_no_log() {
             assert_no_log(&dir);
             if fs::read_dir(&dir).is_ok_and(|found| found.count() > 2) {
                 let refused = fixture.restore_into(&dir, To::Last).await.expect_err("its remains are there");
-                assert!(refused.to_string().contains("did not come to its end"), "{refused}");
+                assert!(refused.to_string().contains("interrupted restore"), "{refused}");
             }
         }
     }

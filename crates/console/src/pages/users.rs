@@ -21,7 +21,7 @@ const NEW_PASSWORD: Field = Field::new("password", "New password", Kind::Passwor
 
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("own-password", "Change your password", &routes::OWN_PASSWORD)
-        .command("members password")
+        .command("users password")
         .note("Ends all your sessions, this one too.")
         .fields(&[
             Field::new("current", "Current password", Kind::Password("current-password")),
@@ -36,19 +36,19 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("It stops working immediately, and open streams end.")
         .fields(&[TOKEN]),
     Action::new("add-member", "Add a user", &routes::MEMBER_ADD)
-        .command("members create {name} --role {role}")
+        .command("users create {name} --role {role}")
         .note("The user can log in with this name and password.")
         .fields(&[NAME, ROLE, NEW_PASSWORD]),
     Action::new("set-role", "Change a user's role", &routes::MEMBER_SET)
-        .command("members set {name} --role {role}")
+        .command("users set {name} --role {role}")
         .note("Applies immediately, also to open pages and streams.")
         .fields(&[USER, ROLE]),
     Action::new("set-password", "Set a user's password", &routes::MEMBER_SET)
-        .command("members set {name} --password")
+        .command("users set {name} --password")
         .note("Ends the sessions of the old password.")
         .fields(&[USER, NEW_PASSWORD]),
     Action::new("link-member", "Link a user to a login provider", &routes::MEMBER_LINK)
-        .command("members link {name} --issuer {issuer} --subject {subject}")
+        .command("users link {name} --issuer {issuer} --subject {subject}")
         .note("This identity can then log in as this user. A refused login shows issuer and subject.")
         .fields(&[
             USER,
@@ -56,11 +56,11 @@ pub(crate) static ACTIONS: &[Action] = &[
             Field::new("subject", "Subject", Kind::Text),
         ]),
     Action::new("unlink-member", "Unlink a user from the login provider", &routes::MEMBER_UNLINK)
-        .command("members unlink {name}")
+        .command("users unlink {name}")
         .note("Ends the sessions that were opened with the provider.")
         .fields(&[USER]),
     Action::new("remove-member", "Remove a user", &routes::MEMBER_REMOVE)
-        .command("members delete {name}")
+        .command("users delete {name}")
         .note("Ends the user's sessions and revokes the tokens. The last owner cannot be removed.")
         .fields(&[USER]),
     Action::new("service", "Create a service account", &routes::TOKEN_CREATE)

@@ -17,7 +17,7 @@ use serde_json::json;
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("snapshot-volume", "Take a snapshot", &routes::VOLUME_TASK)
         .command("volumes snapshot {volume} --app {app} --env {env}")
-        .note("It stays on the volume's node, and is no backup.")
+        .note("It is stored on the volume's node and is not a backup.")
         .body(|_| json!({ "task": "snapshot" })),
     Action::new("backup-volume", "Back up now", &routes::VOLUME_TASK)
         .command("volumes backup {volume} --app {app} --env {env}")
@@ -25,7 +25,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         .body(|_| json!({ "task": "backup" })),
     Action::new("verify-volume", "Verify the newest backup", &routes::VOLUME_TASK)
         .command("volumes verify {volume} --app {app} --env {env}")
-        .note("Restores it aside and checks it.")
+        .note("Restores it to a temporary location and checks it.")
         .body(|_| json!({ "task": "verify" })),
     Action::new("grow-volume", "Grow", &routes::VOLUME_GROW)
         .command("volumes grow {volume} --size {size} --app {app} --env {env}")

@@ -41,7 +41,7 @@ pub(super) fn wanted(version: &str) -> String {
 impl Scenario {
     /// Deploys a version that requires a secret, waits until the deploy is blocked, sets the secret, and waits for its end.
     pub(super) fn deploy_with_secret(&mut self) -> Outcome {
-        say("deploy v2 under load; it requires a secret that nobody has set");
+        say("deploy v2 under load; it requires a secret that is not set");
         let before = self.platform.running();
         self.platform.apply_with(&self.manifest("v2"), &["--no-wait"])?.executed()?;
         let why = wait_for("the deploy to say which secret it waits for", SOON, || {
@@ -61,14 +61,14 @@ impl Scenario {
         self.converged()?;
         self.given.secret = fingerprint(&secret);
         self.all_have_what_was_given()?;
-        println!("   both instances have it: they say its fingerprint, {}", self.given.secret);
+        println!("   both instances have it: they report its fingerprint, {}", self.given.secret);
         self.record("deploy v2, which waits for its secret", 0, "a rolling deploy drains before it stops")
     }
 
     /// Creates two members, and a namespace that requires approval by another member.
     pub(super) fn make_namespace(&self) -> Outcome {
         for name in [AUTHOR, REVIEWER] {
-            let member = ["members", "create", name, "--role", "developer"];
+            let member = ["users", "create", name, "--role", "developer"];
             self.platform.cli_as("context", &member, PASSWORD)?.executed()?;
             self.platform.cli_as(name, &["login", name], PASSWORD)?.executed()?;
         }

@@ -55,7 +55,7 @@ impl Scenario {
         self.show_certificates()?;
         let next = Load::start_with(&self.routes, Some("/asks"), Some(&self.https.target))?;
         let tally = self.load.replace(next).map(Load::stop).unwrap_or_default();
-        self.summary.add("certificate", &tally, 0, "an order touches nothing that serves".to_owned());
+        self.summary.add("certificate", &tally, 0, "a certificate order does not affect traffic".to_owned());
         Ok(())
     }
 

@@ -214,7 +214,7 @@ pub(super) fn adopt(
     let own = Held { cluster: cluster.to_owned(), ..Held::default() };
     if !is_log(&own) || !taken.iter().all(|each| is_log(&held(each))) {
         let what = "the name of a plan".to_owned();
-        return Err(Rejection::Invalid { what, why: "must have the identity of its log and a valid number" });
+        return Err(Rejection::Invalid { what, why: "must have a log identity and a valid generation" });
     }
     if taken.iter().all(|each| state.has_adopted(cluster, &held(each))) {
         return Ok(done(Vec::new(), "already adopted"));

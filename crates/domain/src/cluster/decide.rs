@@ -112,8 +112,8 @@ fn acceptable(state: &State, new: &NewMember) -> Result<(), Rejection> {
         return Err(Rejection::NameTaken { what: "member", name: name.clone() });
     }
     if let Some((_, other)) = present().find(|(_, member)| member.peer == *peer) {
-        let is = format!("that of member {}", other.name);
-        return Err(conflict(format!("the address {peer}"), is, "be that of another"));
+        let is = format!("used by member {}", other.name);
+        return Err(conflict(format!("the address {peer}"), is, "be reused"));
     }
     at_most("members of a cluster", present().count() + 1, limits::MEMBERS)
 }
@@ -169,11 +169,11 @@ fn remove(
 /// Records a guarded act that changes nothing else in the log.
 pub(crate) fn confirm(act: &str, target: &str, confirmed: &Confirmed) -> Result<Decision, Rejection> {
     confirmed.check()?;
-    for (text, what) in [(act, "the act"), (target, "the target of the act")] {
+    for (text, what) in [(act, "the action"), (target, "the target of the action")] {
         let count = text.chars().count();
         if count > ACTION_NAME_CHARS
             || text.chars().any(char::is_control)
-            || (text.is_empty() && what == "the act")
+            || (text.is_empty() && what == "the action")
         {
             let why = "must be one line of at most 200 characters";
             return Err(Rejection::Invalid { what: what.to_owned(), why });
@@ -188,5 +188,5 @@ fn raise_format(state: &State, format: u32, context: &Context) -> Decision {
     if context.actor != Actor::System || format <= state.format {
         return Decision::default();
     }
-    done(vec![Event::FormatRaised { format }], format!("events of format {format} are written from now on"))
+    done(vec![Event::FormatRaised { format }], format!("now writing events in format {format}"))
 }

@@ -32,7 +32,7 @@ fn now(event: &Option<EventId>) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum ConfigRefusal {
-    #[error("{0} exists already")]
+    #[error("{0} already exists")]
     PathTaken(NamespacePath),
     #[error("{path} has no parent: create {front} first")]
     NoParent { path: NamespacePath, front: NamespacePath },
@@ -60,9 +60,9 @@ pub enum ConfigRefusal {
     Unread,
     #[error("the schema is not valid: {0}")]
     NotASchema(#[from] NotASchema),
-    #[error("the change is at revision {now}, not {seen}: look at it again")]
+    #[error("the change is at revision {now}, not {seen}: review it again")]
     OtherRevision { seen: u32, now: u32 },
-    #[error("the hash is not that of revision {revision}: look at it again")]
+    #[error("the hash does not match revision {revision}: review it again")]
     OtherContent { revision: u32 },
     #[error("values it is based on have changed: {}; rebase it, check the difference and submit it again", listed(.0))]
     BaseMoved(Vec<Mismatch>),
@@ -84,7 +84,7 @@ pub enum ConfigRefusal {
     GoesOut { path: NamespacePath, release: u32 },
     #[error("no release of {path} is being rolled out")]
     NothingGoesOut { path: NamespacePath },
-    #[error("the rollout of {path} is at {now}, not at {seen}: look again")]
+    #[error("the rollout of {path} is at {now}, not at {seen}: check its status and try again")]
     OtherStage { path: NamespacePath, seen: String, now: String },
 }
 

@@ -171,7 +171,7 @@ impl Schema {
         object.insert(key.as_str().to_owned(), value.json()?);
         let object = serde_json::Value::Object(object);
         if self.work(key, value) > CONFIG_SCHEMA_TOTAL_STEPS {
-            return violation("it would take too long to hold the schema against it".to_owned());
+            return violation("it would take too long to validate against the schema".to_owned());
         }
         if ready.validator.is_valid(&object) {
             return None;
@@ -180,7 +180,7 @@ impl Schema {
         let is_short = ready.steps(key, value) <= CONFIG_SCHEMA_EXPLAIN_STEPS;
         let error = is_short.then(|| ready.validator.validate(&object).err()).flatten();
         let Some(error) = error else {
-            return violation("it is not as it has to be, and too large to say where".to_owned());
+            return violation("it violates the schema and is too large to locate the error".to_owned());
         };
         let inside = error.instance_path().to_string();
         let inside = inside.splitn(3, '/').nth(2).map(|rest| format!(" (at /{rest})")).unwrap_or_default();
@@ -237,11 +237,11 @@ impl Ready {
             why: format!("it is not JSON: {error}"),
         })?;
         let Some(fields) = schema.as_object_mut() else {
-            return Err(refused("#".into(), "it wants an object with the keys as its properties"));
+            return Err(refused("#".into(), "expected an object with the keys as its properties"));
         };
         let draft = fields.get("$schema").and_then(serde_json::Value::as_str).unwrap_or(DRAFT);
         if draft.trim_end_matches('#') != DRAFT {
-            return Err(refused("#/$schema".into(), "only JSON Schema 2020-12 is read"));
+            return Err(refused("#/$schema".into(), "only JSON Schema 2020-12 is supported"));
         }
         // Required keys are kept apart, see [`Schema::required`].
         let _sound = required(fields.remove("required").as_ref())?;
@@ -249,7 +249,7 @@ impl Ready {
         let mut walk = Walk { root: &schema, within: Vec::new(), known: BTreeMap::new(), patterns: 0 };
         let cost = walk.cost("#", &schema)?;
         if cost.steps > CONFIG_SCHEMA_STEPS {
-            return Err(refused("#".into(), "it takes too many steps with all its references followed"));
+            return Err(refused("#".into(), "it is too complex once its references are resolved"));
         }
         let own = walk.each_of("properties");
         // What is only defined is counted where it is referred to.
@@ -262,7 +262,7 @@ impl Ready {
         // What is no pattern at all was found before.
         let validator = options.build(&schema).map_err(|error| NotASchema {
             place: format!("#{}", error.schema_path()),
-            why: format!("{}: patterns look neither ahead nor back, and share 32 MiB", shortened(&error)),
+            why: format!("{}: patterns allow no lookaround and at most 32 MiB in total", shortened(&error)),
         })?;
         Ok(Self { validator, own, common })
     }
@@ -311,11 +311,11 @@ fn looks_at_one(
         match name.as_str() {
             "required" if place == "#" => {}
             "required" => {
-                let why = "each key is looked at by itself: which are required is said at the root";
+                let why = "each key is validated separately: list required keys at the root";
                 return Err(NotASchema { place: inside, why: why.to_owned() });
             }
             name if OF_MANY.contains(&name) => {
-                return Err(NotASchema { place: inside, why: "each key is looked at by itself".to_owned() });
+                return Err(NotASchema { place: inside, why: "each key is validated separately".to_owned() });
             }
             "$ref" => {
                 let place = value.as_str().unwrap_or_default();
@@ -349,7 +349,7 @@ fn shortened(what: impl fmt::Display) -> String {
 fn required(value: Option<&serde_json::Value>) -> Result<BTreeSet<ConfigKey>, NotASchema> {
     let refused = |why: String| NotASchema { place: "#/required".into(), why };
     let Some(value) = value else { return Ok(BTreeSet::new()) };
-    let keys = Vec::<String>::deserialize(value).map_err(|_| refused("it wants a list of keys".into()))?;
+    let keys = Vec::<String>::deserialize(value).map_err(|_| refused("expected a list of keys".into()))?;
     keys.iter().map(|key| key.parse().map_err(|error| refused(format!("{error}")))).collect()
 }
 
@@ -369,10 +369,10 @@ impl<'s> Walk<'s> {
         }
         let refused = |why: &str| NotASchema { place: place.to_owned(), why: why.to_owned() };
         if self.within.iter().any(|outer| outer == place) {
-            return Err(refused("it refers to itself, and a value could be looked at without end"));
+            return Err(refused("it refers to itself, so validation might never end"));
         }
         if self.within.len() > DEEPEST {
-            return Err(refused("it refers too deep"));
+            return Err(refused("references are nested too deeply"));
         }
         self.within.push(place.to_owned());
         let mut cost = Cost::STEP;
@@ -423,7 +423,7 @@ impl<'s> Walk<'s> {
     /// The cost of a pattern per character.
     fn pattern(&mut self, place: &str, pattern: &str) -> Result<Cost, NotASchema> {
         self.patterns += 1;
-        let refused = || NotASchema { place: place.to_owned(), why: "patterns have no flag x".to_owned() };
+        let refused = || NotASchema { place: place.to_owned(), why: "unsupported regex flag x".to_owned() };
         Ok(Cost { steps: 0, places: places(pattern).ok_or_else(refused)? })
     }
 
@@ -442,15 +442,15 @@ impl<'s> Walk<'s> {
         match name {
             "pattern" => Ok(Cost::STEP.and(self.pattern(&inside, text)?)),
             // The validator decodes %61 as a, and would resolve another target.
-            "$ref" if text.contains('%') => Err(refused("it wants a place without %")),
+            "$ref" if text.contains('%') => Err(refused("a reference must not contain %")),
             "$ref" if text == "#" || text.starts_with("#/") => {
                 let target = self.root.pointer(&text[1..]);
-                self.cost(text, target.ok_or_else(|| refused("it refers to nothing"))?)
+                self.cost(text, target.ok_or_else(|| refused("the reference target does not exist"))?)
             }
-            "$ref" => Err(refused("it wants a place in this schema, as in #/$defs/port")),
-            "$dynamicRef" | "$recursiveRef" => Err(refused("references are $ref to a place in this schema")),
+            "$ref" => Err(refused("expected a reference within this schema, as in #/$defs/port")),
+            "$dynamicRef" | "$recursiveRef" => Err(refused("only $ref within this schema is supported")),
             "$id" | "$anchor" | "$dynamicAnchor" if place != "#" => {
-                Err(refused("a part of the schema has no name of its own; refer to its place"))
+                Err(refused("subschemas cannot have an id or anchor; refer to them by JSON pointer"))
             }
             _ => Ok(Cost::STEP),
         }

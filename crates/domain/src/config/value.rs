@@ -135,9 +135,9 @@ impl Value {
         if self.kind == ValueKind::Secret {
             let most = limits::SECRET_VALUE + SECRET_SEAL_OVERHEAD_BYTES;
             let is_sealed = self.as_sealed().is_some_and(|sealed| sealed.as_bytes().len() <= most);
-            is_sealed.then_some(()).ok_or_else(|| Unfit::new("a sealed secret", "it can be read"))?;
+            is_sealed.then_some(()).ok_or_else(|| Unfit::new("a sealed secret", "it is not encrypted"))?;
         } else if canonical(self.kind, self.bytes.as_bytes())? != self.bytes.as_bytes() {
-            return Err(Unfit::new("in its canonical form", "it was not made from its kind"));
+            return Err(Unfit::new("in its canonical form", "it was not normalized for its type"));
         }
         if !self.tags.is_sorted_by(|one, next| one < next) {
             return Err(Unfit::new("in its canonical form", "its tags are not sorted"));
@@ -203,7 +203,7 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
             let wanted = "a string";
             match control_character(text(wanted)?) {
                 Some(place) => {
-                    let why = format!("character {place} is a control character; text may have lines");
+                    let why = format!("character {place} is a control character; use type text for newlines");
                     return Err(Unfit::new(wanted, why));
                 }
                 None => return Ok(bytes.to_vec()),
@@ -212,7 +212,7 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
         ValueKind::Text => {
             let wanted = "text";
             return if text(wanted)?.contains('\0') {
-                Err(Unfit::new(wanted, "it has a zero character"))
+                Err(Unfit::new(wanted, "it contains a NUL character"))
             } else {
                 Ok(bytes.to_vec())
             };
@@ -221,7 +221,7 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
             let wanted = "a secret";
             let why = match text(wanted)? {
                 text if text.contains('\0') => {
-                    "it has a zero character; encode what is no text, in base64 say"
+                    "it contains a NUL character; encode binary data, for example in base64"
                 }
                 text if text.len() > limits::SECRET_VALUE => "it has more than 64 KiB",
                 _ => return Ok(bytes.to_vec()),
@@ -240,7 +240,7 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
         (ValueKind::Number, Json::Leaf(serde_json::Value::Number(_)))
         | (ValueKind::Boolean, Json::Leaf(serde_json::Value::Bool(_)))
         | (ValueKind::Json, _) => {}
-        _ => return Err(Unfit::new(wanted, "it is other JSON")),
+        _ => return Err(Unfit::new(wanted, "it is JSON of another type")),
     }
     if !holdfast_types::long_numbers(bytes).is_empty() {
         return Err(Unfit::new(wanted, holdfast_types::LONG_NUMBER));
@@ -325,7 +325,7 @@ impl<'de> Deserialize<'de> for Json {
                 while let Some(key) = fields.next_key::<String>()? {
                     let value = fields.next_value()?;
                     if object.contains_key(&key) {
-                        return Err(de::Error::custom(format_args!("the key {key:?} is there twice")));
+                        return Err(de::Error::custom(format_args!("duplicate key {key:?}")));
                     }
                     object.insert(key, value);
                 }

@@ -244,7 +244,7 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     let serves_so = env.scale.get(process).is_none_or(|has| *has == replicas);
     let is_so = serves_so && state.wanted(env).get(process) == Some(&replicas);
     let decision = if is_so {
-        done(Vec::new(), format!("{process} is at {replicas} already"))
+        done(Vec::new(), format!("{process} is already at {replicas}"))
     } else {
         let set = Event::ScaleSet { env: id, process: process.clone(), replicas };
         done(vec![set], format!("scaled {process} to {replicas}"))

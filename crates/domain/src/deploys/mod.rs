@@ -62,8 +62,8 @@ impl DeployFailure {
                 format!("its instances failed: {reason}")
             }
             Self::Attempts { reason, detail } => format!("its instances failed: {reason}: {detail}"),
-            Self::Deadline { waiting } => format!("it was not done in time: {waiting}"),
-            Self::Superseded { by } => format!("deploy {by} took its place"),
+            Self::Deadline { waiting } => format!("it timed out: {waiting}"),
+            Self::Superseded { by } => format!("superseded by deploy {by}"),
             Self::Deleted => "its environment was deleted".to_owned(),
         }
     }

@@ -205,7 +205,7 @@ fn needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Reje
     let in_all: usize = others.values().sum();
     let left = reached(&instance.release).iter().map(answering).fold(in_all, usize::min);
     if left < wanted {
-        let is = format!("needed: {wanted} are wanted and only {left} others are ready");
+        let is = format!("needed: {wanted} are desired and only {left} others are ready");
         return Err(conflict(format!("instance {id}"), is, "drain"));
     }
     Ok(())

@@ -144,7 +144,7 @@ fn activate(state: &State, id: NodeId) -> Result<Decision, Rejection> {
     let node = find(state, id)?;
     let decision = match node.state {
         NodeState::Active => done(Vec::new(), "already active"),
-        _ => done(vec![Event::NodeActivated { node: id }], format!("node {} takes instances", node.name)),
+        _ => done(vec![Event::NodeActivated { node: id }], format!("node {} accepts instances", node.name)),
     };
     Ok(decision.with_node(id))
 }
@@ -199,5 +199,5 @@ fn set_health(state: &State, id: NodeId, health: NodeHealth) -> Result<Decision,
     if find(state, id)?.health == health {
         return Ok(Decision::default());
     }
-    Ok(done(vec![Event::NodeHealthChanged { node: id, health }], "health noted"))
+    Ok(done(vec![Event::NodeHealthChanged { node: id, health }], "health recorded"))
 }

@@ -88,8 +88,8 @@ impl Health {
     }
 
     fn describe(&self) -> String {
-        let (unwell, all, words) = (self.unwell, self.all, self.words.as_deref().unwrap_or("no words"));
-        format!("{unwell} of {all} clients that have it are not well, as {words}")
+        let (unwell, all, words) = (self.unwell, self.all, self.words.as_deref().unwrap_or("no details"));
+        format!("{unwell} of {all} clients that have it are unhealthy, for example {words}")
     }
 }
 
@@ -127,7 +127,7 @@ fn health(
         health.all += 1;
         let trouble = match (&report.trouble, is_missing) {
             (Some(trouble), _) => Some(trouble.clone()),
-            (None, true) => Some("it has fallen silent".to_owned()),
+            (None, true) => Some("it stopped reporting".to_owned()),
             (None, false) => fallen(state, below, report.by, rollout.since),
         };
         if let Some(trouble) = trouble {

@@ -37,8 +37,8 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
     let held = || state.instances_on(id).filter(|(_, instance)| instance.holds_memory());
     let left = held().count() as u32;
     if left > 0 && (node.health == NodeHealth::Offline || !fresh(observed.agent(id), now)) {
-        let why =
-            "its agent is silent and cannot stop instances; if the host is gone, disable and remove the node";
+        let why = "its agent is unreachable and cannot stop instances; if the host is gone, disable and remove \
+             the node";
         return Some(Drain { left, stuck: vec![why.to_owned()] });
     }
     let mut stuck = Vec::new();

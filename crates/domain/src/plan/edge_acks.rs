@@ -92,7 +92,8 @@ fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<Strin
     let silent = all - heard;
     (heard * 2 < all).then(|| {
         format!(
-            "{silent} of {all} edges are offline at once and may still serve: nothing is taken from them until they are heard of or drained (holdfast nodes drain NODE)"
+            "{silent} of {all} edges are offline at once and may still serve: their backends are kept \
+             until they reconnect or are drained (holdfast nodes drain NODE)"
         )
     })
 }

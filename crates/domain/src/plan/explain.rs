@@ -134,8 +134,9 @@ fn secrets_line(survey: &Survey<'_>) -> Option<Difference> {
     let rolling = survey.env.rolling.and_then(|id| survey.state.deploys.get(&id));
     let why = match rolling {
         Some(deploy) if carried(deploy) => "instances are replaced one by one".to_owned(),
-        Some(_) => "the deploy that waits will bring it".to_owned(),
-        None => "its rollout has stopped; holdfast restart goes on, holdfast secrets rollback goes back"
+        Some(_) => "the pending deploy will apply it".to_owned(),
+        None => "its rollout has stopped; resume with holdfast restart, or revert with holdfast secrets \
+                 rollback"
             .to_owned(),
     };
     Some(Difference {
@@ -155,8 +156,8 @@ fn failure_text(failure: &DeployFailure) -> String {
             format!("instances failed: {reason}")
         }
         DeployFailure::Attempts { reason, detail } => format!("instances failed: {reason}: {detail}"),
-        DeployFailure::Deadline { waiting } => format!("not done in time: {waiting}"),
-        DeployFailure::Superseded { by } => format!("deploy {by} took its place"),
+        DeployFailure::Deadline { waiting } => format!("timed out: {waiting}"),
+        DeployFailure::Superseded { by } => format!("superseded by deploy {by}"),
         DeployFailure::Deleted => "its environment was deleted".to_owned(),
     }
 }
@@ -224,7 +225,7 @@ pub(super) fn waiting(survey: &Survey<'_>) -> String {
         waits.push(format!("a certificate for {host}, whose tls route serves until then (holdfast certs)"));
     }
     if waits.is_empty() {
-        waits.push("the next look of the planner".to_owned());
+        waits.push("the next planner run".to_owned());
     }
     let mut text = waits.join("; ");
     if let Some((cut, _)) = text.char_indices().nth(limits::DETAIL_CHARS) {
@@ -265,7 +266,7 @@ fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
         if crash.in_a_row > 1 { format!("{} times in a row", crash.in_a_row) } else { "once".to_owned() };
     let detail = if crash.detail.is_empty() { String::new() } else { format!(": {}", crash.detail) };
     let (id, at, reason) = (short(replica.id), crash.at, crash.reason);
-    format!("{id} ended by itself {times}, last at {at}, {reason}{detail}, and is ready again")
+    format!("{id} exited unexpectedly {times}, last at {at}, {reason}{detail}, and is ready again")
 }
 
 /// Everything that keeps a process from being as wanted.
@@ -307,7 +308,7 @@ pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) 
     if !group.has_volumes && (survey.strategy == Strategy::Recreate || group.unique) && !group.old.is_empty()
     {
         let unplaced = survey.unplaced_alone()?;
-        return Some(format!("even without the old ones, which go on, {unplaced}"));
+        return Some(format!("even without the old instances, which keep running, {unplaced}"));
     }
     if survey.room(group) == 0 {
         return None;
@@ -459,7 +460,7 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
                 ("under pressure".to_owned(), format!("{reason}: nothing new is placed there"))
             }
             _ if !fresh(survey.observed.agent(id), survey.now) => {
-                (Difference::SILENT.to_owned(), "its agent has not been heard of".to_owned())
+                (Difference::SILENT.to_owned(), "its agent has not reported yet".to_owned())
             }
             _ => continue,
         };

@@ -101,7 +101,7 @@ pub(super) fn moving_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -
     } else {
         format!("lacks the required {}", labels_text(rules.missing_required(&node.labels)))
     };
-    Some(format!("{} has to leave {}, which {why}", short(replica.id), node.name))
+    Some(format!("{} must leave {}, which {why}", short(replica.id), node.name))
 }
 
 /// Processes that ask for a spare host and have none.

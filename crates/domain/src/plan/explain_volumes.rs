@@ -39,7 +39,7 @@ pub(super) fn hand_over_text(survey: &Survey<'_>, group: &Group<'_>) -> Option<S
     let (old, found) = survey.state.awaited(next.id).max_by_key(|(_, it)| it.is_live())?;
     let (new, old) = (short(next.id), short(old));
     Some(match survey.hand_over_wait(group, next).filter(|_| found.is_live()) {
-        Some(why) => format!("{old} runs on until {new} can take over: {why}"),
+        Some(why) => format!("{old} keeps running until {new} can take over: {why}"),
         None => format!("{new} starts when {old} has stopped"),
     })
 }
@@ -113,12 +113,13 @@ fn unusable(
         },
         (None, Some(backup), _) => {
             let (at, id) = (backup.at, backup.id.get(..8).unwrap_or(&backup.id));
-            format!("its last proven backup is of {at}: holdfast volumes restore {name} --backup {id}{to}")
+            format!("its last proven backup is from {at}: holdfast volumes restore {name} --backup {id}{to}")
         }
         (None, None, Some(backup)) => {
             let (at, id) = (backup.at, backup.id.get(..8).unwrap_or(&backup.id));
             format!(
-                "its last backup is of {at}, and is not proven: holdfast volumes restore {name} --backup {id}{to}"
+                "its last backup is from {at}, and is not proven: holdfast volumes restore {name} --backup \
+                 {id}{to}"
             )
         }
         (None, None, None) => format!("it has no backup (holdfast volumes show {name})"),
@@ -127,7 +128,8 @@ fn unusable(
         _ if !state.is_reachable(volume.node) => (
             if state.scheduler.is_lost(volume.node) { "on a lost node" } else { "on an offline node" },
             format!(
-                "{process} is not started elsewhere, and goes on when {node} returns; if that host is gone, {}",
+                "{process} is not started elsewhere, and resumes when {node} returns; if that host is \
+                 gone, {}",
                 restore(" --to NODE")
             ),
         ),

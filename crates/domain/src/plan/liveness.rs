@@ -102,7 +102,7 @@ pub(super) fn move_hold(
 pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let step = |(id, node): (&NodeId, &std::sync::Arc<Node>)| {
         let (health, why) = match node.health {
-            NodeHealth::Reachable if now >= expiry(observed, *id, now) => (NodeHealth::Offline, "is over"),
+            NodeHealth::Reachable if now >= expiry(observed, *id, now) => (NodeHealth::Offline, "expired"),
             NodeHealth::Offline if heard(observed, *id, now) => (NodeHealth::Reachable, "was renewed"),
             _ => return None,
         };

@@ -88,7 +88,7 @@ impl Unplaced {
     fn among(mut reasons: Vec<String>, nodes: usize) -> Self {
         let more = nodes - reasons.len();
         if more > 0 {
-            reasons.push(format!("and {more} nodes more"));
+            reasons.push(format!("and {more} more nodes"));
         }
         if reasons.is_empty() {
             reasons.push("no node has joined as an agent".to_owned());
@@ -146,7 +146,11 @@ impl Slot {
             }
             Obstacle::OnePerHost => "already has an instance (one_per_host)".to_owned(),
             Obstacle::Memory => {
-                format!("has {} of memory left and {} is wanted", ByteSize::from_bytes(self.free), ask.memory)
+                format!(
+                    "has {} of memory left and {} is required",
+                    ByteSize::from_bytes(self.free),
+                    ask.memory
+                )
             }
         })
     }
@@ -216,7 +220,7 @@ impl Fleet {
                 _ if !node.takes_instances() => {
                     format!("takes no instances ({:?})", node.state).to_lowercase()
                 }
-                _ if !fresh(agent, now) => "has not been heard of".to_owned(),
+                _ if !fresh(agent, now) => "has not reported yet".to_owned(),
                 Some(pressure) => format!("is short of resources ({pressure})"),
                 None => {
                     fleet.add(*id, node).set(node.free().bytes(), u64::from(node.cpu_used.get()));

@@ -140,9 +140,9 @@ impl Pass<'_, '_> {
             let forced = !gone && may_force && survey.now >= drain_end(survey.observed, instance.since, wait);
             if gone || forced {
                 let why = match (forced, unused) {
-                    (false, _) => "no edge sends to it any more".to_owned(),
+                    (false, _) => "no edge routes to it any more".to_owned(),
                     (true, true) => format!("connections to it were still open after {wait}"),
-                    (true, false) => format!("edges did not let go of it within {wait}"),
+                    (true, false) => format!("edges did not release it within {wait}"),
                 };
                 self.push(
                     Command::Instance(InstanceCommand::Release { instance: id, forced }),
@@ -187,7 +187,7 @@ impl Pass<'_, '_> {
             self.push(
                 Command::Deploy(DeployCommand::Fail { deploy, failure }),
                 self.survey.env.changed,
-                "its time is over",
+                "it timed out",
             );
         }
     }
@@ -204,8 +204,8 @@ impl Pass<'_, '_> {
             DeployFailure::Attempts { reason, .. } => {
                 format!("{} of {} attempts failed, the last with {reason}", deploy.failures, deploy.attempts)
             }
-            DeployFailure::Deadline { waiting } => format!("its time is over: {waiting}"),
-            DeployFailure::Superseded { by } => format!("deploy {by} took its place"),
+            DeployFailure::Deadline { waiting } => format!("it timed out: {waiting}"),
+            DeployFailure::Superseded { by } => format!("superseded by deploy {by}"),
             DeployFailure::Deleted => "its environment is deleted".to_owned(),
         };
         self.push(Command::Deploy(DeployCommand::Fail { deploy: id, failure }), self.survey.env.changed, why);
@@ -230,7 +230,7 @@ impl Pass<'_, '_> {
             self.drain(replica, if deleted { "its environment is deleted" } else { "its node is disabled" });
         }
         for replica in &group.useless {
-            self.drain(replica, "its deploy came to nothing and it does not serve");
+            self.drain(replica, "its deploy did not succeed and it does not serve");
         }
         let target = match self.survey.mode {
             Mode::Idle => return self.lose_left_over(group),
@@ -396,14 +396,14 @@ impl Pass<'_, '_> {
                 self.push(
                     Command::Deploy(DeployCommand::CutOver { deploy }),
                     survey.env.changed,
-                    "all that is wanted is stable",
+                    "all desired instances are stable",
                 );
             }
             DeployState::Cutover if unfinished(survey).is_empty() => {
                 self.push(
                     Command::Deploy(DeployCommand::Succeed { deploy }),
                     survey.env.changed,
-                    "edges let go of the rest",
+                    "edges released the remaining instances",
                 );
             }
             _ => {}
@@ -420,7 +420,7 @@ pub(super) fn unfinished(survey: &Survey<'_>) -> Vec<String> {
             waits.push(format!("{} old of {name} still to drain", group.old.len()));
         }
         if group.keep.len() as u32 > group.desired {
-            waits.push(format!("{} of {name} are more than wanted", group.keep.len() as u32 - group.desired));
+            waits.push(format!("{} of {name} are surplus", group.keep.len() as u32 - group.desired));
         }
         for replica in group.draining.iter().filter(|replica| Some(replica.instance.deploy) != rolling) {
             waits.extend(survey.edges.behind(replica.instance.routed));

@@ -92,7 +92,7 @@ impl Sites {
         let memory = seat.charge(state, &seat.predecessors(state, rivals, node));
         let free = slot.map_or(found.free(), |slot| ByteSize::from_bytes(fleet.slots[slot].free));
         if free < memory {
-            return Err(format!("{} has {free} of memory left and {memory} is wanted", found.name));
+            return Err(format!("{} has {free} of memory left and {memory} is required", found.name));
         }
         self.reserve(state, node, home.missing).map_err(|rejection| rejection.to_string())?;
         if let Some(slot) = slot {
@@ -118,7 +118,7 @@ impl Sites {
 fn check_agent(survey: &Survey<'_>, node: NodeId, rivals: &[InstanceId]) -> Result<(), String> {
     let (agent, name) = (survey.observed.agent(node), survey.state.node_name(node));
     match agent.and_then(|seen| seen.pressure) {
-        _ if !fresh(agent, survey.now) => Err(format!("{name} has not been heard of")),
+        _ if !fresh(agent, survey.now) => Err(format!("{name} has not reported yet")),
         Some(pressure) if rivals.iter().any(|id| survey.state.instances[id].is_live()) => {
             Err(format!("{name} is short of resources ({pressure})"))
         }

@@ -45,7 +45,8 @@ pub struct Ports {
 #[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum PortRefusal {
     #[error(
-        "routes[{place}].listen: port {port} is used by Holdfast itself; choose another one, as from {range}"
+        "routes[{place}].listen: port {port} is used by Holdfast itself; choose another one, for example \
+         from {range}"
     )]
     Reserved { place: usize, port: u16, range: PortRange },
     #[error(

@@ -59,7 +59,7 @@ fn change(
         return Err(SecretRefusal::Moved { env: state.env_label(env), base, newest }.into());
     }
     if set.is_empty() && unset.is_empty() {
-        return Err(Rejection::Invalid { what: "the request".into(), why: "names no secret" });
+        return Err(Rejection::Invalid { what: "the request".into(), why: "contains no secrets" });
     }
     let current = bundle.and_then(|bundle| bundle.current());
     let there = |name: &&SecretKey| current.is_some_and(|version| version.values.contains_key(*name));
@@ -233,7 +233,7 @@ fn make_key(state: &State, key: &Wrapped, context: &Context) -> Decision {
     if context.actor != Actor::System || state.secrets.own.is_some() {
         return Decision::default();
     }
-    done(vec![happened(SecretEvent::KeyMade { env: None, key: key.clone() })], "made the cluster's own key")
+    done(vec![happened(SecretEvent::KeyMade { env: None, key: key.clone() })], "created the cluster key")
 }
 
 /// A key that was rewrapped meanwhile is left unchanged.
@@ -245,5 +245,5 @@ fn wrap(state: &State, env: Option<EnvId>, was: KeyName, key: &Wrapped) -> Decis
     if held.is_none_or(|held| held.by != was) {
         return Decision::default();
     }
-    done(vec![happened(SecretEvent::KeyWrapped { env, key: key.clone() })], "wrapped anew")
+    done(vec![happened(SecretEvent::KeyWrapped { env, key: key.clone() })], "rewrapped the key")
 }

@@ -130,7 +130,7 @@ impl FromStr for Scope {
             _ => Err(ParseError::new(
                 "scope",
                 text,
-                "wants confirm:NOUN.VERB, as in confirm:cluster.promote, or secrets:reveal",
+                "expected confirm:NOUN.VERB, as in confirm:cluster.promote, or secrets:reveal",
             )),
         }
     }

@@ -38,7 +38,7 @@ fn findings(
     now: Timestamp,
 ) -> [(Alert, Option<String>); 5] {
     let copy = || match volume.last_proven() {
-        Some(backup) => format!("its last proven copy is of {}", backup.at),
+        Some(backup) => format!("its last proven copy is from {}", backup.at),
         None => "it has no proven copy".to_owned(),
     };
     let damage = match &volume.report.condition {
@@ -58,9 +58,10 @@ fn findings(
     };
     let unproven = match &volume.report.verify_failure {
         Some(failure) => Some(format!("failed its verification: {}; {}", failure.error, copy())),
-        None => {
-            volume.proof_due().filter(|due| now > *due).map(|_| format!("is overdue for a proof: {}", copy()))
-        }
+        None => volume
+            .proof_due()
+            .filter(|due| now > *due)
+            .map(|_| format!("is overdue for verification: {}", copy())),
     };
     let is_raised = volume.alerts.contains_key(&Alert::VolumeFull);
     let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };

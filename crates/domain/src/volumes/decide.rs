@@ -152,7 +152,7 @@ fn grow(state: &State, id: VolumeId, size: ByteSize, rooms: &Rooms) -> Result<De
         return Err(VolumeRefusal::Smaller { volume: name, size: volume.size, used, wanted: size }.into());
     }
     if size == volume.size {
-        return Ok(decided(state, volume.env, Vec::new(), format!("volume {name} has {size} already")));
+        return Ok(decided(state, volume.env, Vec::new(), format!("volume {name} is already {size}")));
     }
     check_size(size)?;
     rooms.fits(state, volume.node, ByteSize::from_bytes(size.bytes() - volume.size.bytes()))?;

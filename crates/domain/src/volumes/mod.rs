@@ -208,7 +208,7 @@ pub enum VolumeCommand {
 #[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum VolumeRefusal {
     #[error(
-        "a volume has from {} to {}, not {size}",
+        "volume size must be between {} and {}, not {size}",
         holdfast_types::limits::VOLUME_MIN,
         holdfast_types::limits::VOLUME_MAX
     )]

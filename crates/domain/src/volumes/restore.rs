@@ -277,7 +277,7 @@ impl Restore {
         });
         let instead = match crate::plan::listed(texts) {
             Some(backups) => format!("choose one with --backup: {backups}"),
-            None => "it has no other either; use --snapshot or --repository".to_owned(),
+            None => "it has no other backups; use --snapshot or --repository".to_owned(),
         };
         VolumeRefusal::Unproven { volume: volume.short_name(), instead }.into()
     }

@@ -115,7 +115,7 @@ impl Volume {
     pub(super) fn proof_text(&self) -> String {
         match self.last_proven().map(|backup| backup.at) {
             at if at >= self.best_proven => "the newest proven backup".to_owned(),
-            Some(at) => format!("an older backup, of {at}"),
+            Some(at) => format!("an older backup, from {at}"),
             None => "no proven backup".to_owned(),
         }
     }

@@ -215,7 +215,7 @@ fn instance_serves_until_moved_after_node_loses_label() {
     settle(&mut sim);
     assert_eq!(hosts(&sim, env), ["a"]);
     let why = explained(&sim, env);
-    assert!(why.contains("has to leave a, which lacks the required disk=ssd"), "{why}");
+    assert!(why.contains("must leave a, which lacks the required disk=ssd"), "{why}");
     assert!(plan::next_wake(&sim.state, env, &sim.observed, sim.now).is_some());
     sim.ok(configure(sim.node_named("b"), "disk=ssd", &[], None));
     settle(&mut sim);
@@ -239,7 +239,7 @@ fn placement_is_explained_host_by_host() {
         "e 0 has the required disk=ssd; has the preferred gpu=yes; choice 1 for another instance: 512Mi free"
             .into(),
         "b 0 lacks the preferred gpu=yes; lacks the required disk=ssd".into(),
-        format!("c 0 {labelled}; has 32Mi of memory left and 64Mi is wanted"),
+        format!("c 0 {labelled}; has 32Mi of memory left and 64Mi is required"),
         format!("d 0 {labelled}; takes no instances (draining)"),
     ];
     assert_eq!(rows.len(), expected.len());
@@ -345,7 +345,7 @@ fn stuck_drain_reports_reason_and_blocks_no_other_process() {
     assert!(drain(&sim, a).stuck[0].contains("booting on b, ended 1 times"), "{:?}", drain(&sim, a));
     let mut silent = sim.clone();
     silent.observed.nodes.remove(&a);
-    assert!(drain(&silent, a).stuck[0].starts_with("its agent is silent"));
+    assert!(drain(&silent, a).stuck[0].starts_with("its agent is unreachable"));
     settle(&mut sim);
     assert_eq!(drain(&sim, a), plan::Drain { left: 0, stuck: Vec::new() });
 }

@@ -149,7 +149,7 @@ fn deploy_without_capacity_reports_it_and_times_out() {
     let lines = plan::explain(&sim.state, env, &sim.observed, sim.now);
     let web = lines.iter().find(|line| line.subject == "web").expect("it is not as wanted");
     assert!(
-        web.why.contains("no node has room: a has 448Mi of memory left and 1Gi is wanted"),
+        web.why.contains("no node has room: a has 448Mi of memory left and 1Gi is required"),
         "{}",
         web.why
     );
@@ -325,7 +325,7 @@ fn placement_refuses_with_a_reason_per_node() {
     sim.node("tiny", &[NodeRole::Agent], ByteSize::from_mib(8));
     sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(512));
     let text = place(&sim, &[ask]).remove(0).unplaced.expect("no room").to_string();
-    for part in ["silent has not been heard of", "short is short of resources (disk_full)", "tiny has 8Mi"] {
+    for part in ["silent has not reported yet", "short is short of resources (disk_full)", "tiny has 8Mi"] {
         assert!(text.contains(part), "{text}");
     }
     assert!(!text.contains("edge"), "an edge is no place for instances: {text}");

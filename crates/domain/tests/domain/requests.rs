@@ -67,7 +67,7 @@ fn a_refusal_and_a_no_op_are_remembered_too() {
     assert!(text.contains("it has web"), "{text}");
     let idle = RequestId::from_parts(sim.now, 2);
     let done = executed(&ask(&mut sim, idle, 2, &scale(env, 1)));
-    assert_eq!(done.summary, "web is at 1 already");
+    assert_eq!(done.summary, "web is already at 1");
     assert!(matches!(ask(&mut sim, idle, 2, &scale(env, 1)), Handled::Repeated(_)));
 }
 

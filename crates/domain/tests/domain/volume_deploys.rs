@@ -579,8 +579,9 @@ fn damaged_volume_gets_no_instance_and_offers_backup() {
     );
     fixture.seconds(30);
     assert!(fixture.sim.state.instances.is_empty());
-    fixture
-        .explains("volume data: damaged: bad superblock; it is kept as it is; its last proven backup is of");
+    fixture.explains(
+        "volume data: damaged: bad superblock; it is kept as it is; its last proven backup is from",
+    );
     fixture.explains("holdfast volumes restore data --backup abababab\n");
     fixture.restore(node);
     fixture.seconds(10);

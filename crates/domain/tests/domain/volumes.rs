@@ -273,7 +273,7 @@ fn reserved_space_is_not_allocated_twice() {
     fixture.grow(124).expect("all that is left");
     refused(fixture.grow(125), "room for 0B");
     refused(fixture.create("huge", 2000, None).map(|_| vec![]), "no node can take a volume of 2000Mi");
-    refused(fixture.create("tiny", 1, None).map(|_| vec![]), "a volume has from 16Mi");
+    refused(fixture.create("tiny", 1, None).map(|_| vec![]), "volume size must be between 16Mi");
     refused(fixture.create("data", 64, Some(other)).map(|_| vec![]), "the name data is taken");
     let seen = fixture.sim.observed.nodes.get_mut(&other).and_then(|it| it.agent.as_mut()).expect("seen");
     seen.pressure = Some(Reason::DiskFull);

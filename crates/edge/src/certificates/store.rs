@@ -78,7 +78,7 @@ impl Files {
     ) -> Result<(), String> {
         let files = self.clone();
         let done = tokio::task::spawn_blocking(move || act(&files)).await;
-        let done = done.map_err(|_| "the edge stops")?;
+        let done = done.map_err(|_| "the edge is stopping")?;
         done.map_err(|error| format!("certificates are served, but not stored for the next start: {error}"))
     }
 }

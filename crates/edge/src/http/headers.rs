@@ -195,7 +195,7 @@ fn join_cookies(headers: &mut HeaderMap) {
 pub fn prepare_response(headers: &mut HeaderMap) -> Result<(), &'static str> {
     if headers.contains_key(TRANSFER_ENCODING) {
         if !elements(headers, TRANSFER_ENCODING).all(|coding| coding.eq_ignore_ascii_case(b"chunked")) {
-            return Err("the response has another Transfer-Encoding than chunked");
+            return Err("the response has a Transfer-Encoding other than chunked");
         }
         headers.remove(CONTENT_LENGTH);
     }

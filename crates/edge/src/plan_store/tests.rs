@@ -66,7 +66,7 @@ fn the_plan_of_another_cluster_is_refused() {
     let other = EdgePlan { cluster: "there".into(), ..plan(6) };
     let refused = store.accept(other).expect_err("it is another's");
     assert!(
-        refused.to_string().starts_with("it is of log \"there\", which has not adopted plan 5"),
+        refused.to_string().starts_with("it is from log \"there\", which has not adopted plan 5"),
         "{refused}"
     );
     assert_eq!(open(&disk).expect("a good disk").name().generation, Generation::new(5));

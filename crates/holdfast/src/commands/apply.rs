@@ -117,17 +117,12 @@ async fn nothing_to_do(context: &Context, place: &EnvironmentName, plan: &PlanAn
         let under_way = plan.rolling.map(|deploy| format!("; it rolls out: {}", place.wait_deploy(deploy)));
         match context.form {
             Form::Json => output::outcome_json(plan),
-            Form::Text => output::outcome(&format!(
-                "{place} is declared so already; nothing to change{}\n",
-                under_way.unwrap_or_default()
-            )),
+            Form::Text => output::outcome(&format!("{place}: no changes{}\n", under_way.unwrap_or_default())),
         }
         write_progress::note_routes(context, place).await;
         return Ok(());
     };
-    context
-        .form
-        .note(&format!("{place} is declared so already; following deploy {deploy}, which is under way"));
+    context.form.note(&format!("{place}: no changes; following deploy {deploy}, which is in progress"));
     let row = write_progress::deploy_to_end(context, place, deploy, EventId::ZERO).await;
     let row = row.map_err(|ended| ended.of_read(&place.wait_deploy(deploy)))?;
     context.form.result(&Followed { plan, deploy: &row }, || format!("deploy {}  {}", row.id, row.state));
@@ -144,7 +139,7 @@ struct Followed<'a> {
 
 fn difference(place: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
     if changes.is_empty() {
-        print(&format!("{place}: nothing to change"));
+        print(&format!("{place}: no changes"));
         return;
     }
     print(&format!("{place}:"));
@@ -165,13 +160,13 @@ pub fn confirm(yes: YesArgs, question: &str) -> Result<(), Failure> {
         return Ok(());
     }
     if !has_terminal() {
-        let what = "this needs a yes, and there is no terminal to ask on; nothing was sent";
+        let what = "confirmation required, but there is no terminal; nothing was sent";
         return Err(not_confirmed(what, "the same command with --yes"));
     }
     let answer = ask(&format!("{question} [y/N] "))?;
     match answer.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(not_confirmed("not confirmed; nothing was sent", "the same command, and yes")),
+        _ => Err(not_confirmed("not confirmed; nothing was sent", "run the command again and answer yes")),
     }
 }
 
@@ -198,11 +193,11 @@ fn has_terminal() -> bool {
 /// Reads one line from the terminal.
 fn ask(question: &str) -> Result<String, Failure> {
     let interrupted =
-        not_confirmed("not confirmed: interrupted; nothing was sent", "the same command, and yes");
+        not_confirmed("not confirmed: interrupted; nothing was sent", "run the command again and answer yes");
     interrupt::means(interrupted, Form::Text);
     let mut err = std::io::stderr();
     output::ask(&mut err, question)
-        .map_err(|error| Failure::local(format!("the question cannot be asked: {error}")))?;
+        .map_err(|error| Failure::local(format!("cannot ask for confirmation: {error}")))?;
     let mut answer = String::new();
     std::io::stdin()
         .read_line(&mut answer)

@@ -112,10 +112,10 @@ async fn pages(
     if earlier {
         let lines = limits::AUDIT_SCAN;
         output::note(&format!(
-            "note: only the last {lines} lines of each journal and events of the log were looked at; --all looks at all"
+            "note: only the last {lines} journal lines and log events were searched; --all searches all"
         ));
     } else if !printer.headed && context.form.is_text() {
-        output::note("nothing was attempted that fits");
+        output::note("no matching entries");
     }
     Ok(())
 }
@@ -163,7 +163,7 @@ impl Printer {
             match &journal.unread {
                 Some(why) if !was_unread => output::note(&unread(journal, why, now)),
                 None if was_unread => {
-                    output::note(&format!("note: the journal of {} is read again", journal.name));
+                    output::note(&format!("note: the journal of {} is readable again", journal.name));
                 }
                 _ => {}
             }
@@ -175,9 +175,9 @@ impl Printer {
 fn unread(journal: &AuditJournal, why: &str, now: Timestamp) -> String {
     let shown = match (journal.as_of, journal.last_line) {
         (Some(at), Some(line)) => {
-            format!("what is shown of it was read {} ago and ends at line {line}", output::ago(at, now))
+            format!("showing a copy read {} ago, up to line {line}", output::ago(at, now))
         }
-        _ => "nothing of it is shown".to_owned(),
+        _ => "its entries are not shown".to_owned(),
     };
     format!("note: the journal of {} could not be read: {why}; {shown}", journal.name)
 }
@@ -226,7 +226,7 @@ async fn verify(context: &Context) -> Result<(), Failure> {
     let unread = named(|one| one.unread.is_some() && one.removed.is_none());
     let differ = named(|one| one.differs.is_some());
     if !differ.is_empty() {
-        return Err(damaged(format!("the journal is not as it was written: {}", differ.join(", "))));
+        return Err(damaged(format!("the journal was modified or damaged: {}", differ.join(", "))));
     }
     if !unread.is_empty() {
         let what = format!("the journal could not be verified: {}", unread.join(", "));
@@ -240,7 +240,7 @@ fn cells(one: &AuditVerified) -> Vec<String> {
     let verdict = match (&one.differs, &one.unread) {
         (Some(why), _) => format!("DIFFERS  {why}"),
         (None, Some(why)) => format!("not verified: {why}"),
-        (None, None) => "as it was written".to_owned(),
+        (None, None) => "intact".to_owned(),
     };
     let lines = match (one.first, one.last) {
         (Some(0), _) | (_, Some(0)) => "none".to_owned(),
@@ -253,7 +253,7 @@ fn cells(one: &AuditVerified) -> Vec<String> {
 /// Verifies the journal in a data directory without a server.
 pub fn verify_offline(data_dir: &Path, form: Form) -> Result<(), Failure> {
     if !data_dir.join("audit").is_dir() {
-        let what = format!("{} has no audit/: nothing was written down there", data_dir.display());
+        let what = format!("{} has no audit journal (audit/)", data_dir.display());
         return Err(Failure::new(Code::NotFound, what, "name it with --data-dir DIR"));
     }
     let mut verified = AuditVerified {

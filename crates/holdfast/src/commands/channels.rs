@@ -19,7 +19,7 @@ pub enum ChannelsVerb {
         /// The format of the messages
         #[arg(long)]
         kind: Kind,
-        /// Report this; can be repeated [default: all]
+        /// Send this kind of notification; can be repeated [default: all]
         #[arg(long = "alert", value_name = "ALERT", value_parser = ALERTS)]
         alerts: Vec<String>,
     },

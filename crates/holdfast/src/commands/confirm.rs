@@ -228,12 +228,13 @@ async fn send(
             write::once(context, id, &context.resolves(id), call).await.map(|came| match came {
                 WriteResult::Answered(done) => done,
                 WriteResult::Found { state, .. } => {
-                    ActDone { event: state.event, ..ActDone::executed("the log says: executed") }
+                    ActDone { event: state.event, ..ActDone::executed("confirmed by the log: executed") }
                 }
             })
         }
         Resolve::Status => {
-            let interrupted = unknown("interrupted before an answer came", id, &context.shows_cluster());
+            let interrupted =
+                unknown("interrupted before the server responded", id, &context.shows_cluster());
             interrupt::means(interrupted, context.form);
             call(&context.client).await.map_err(|error| failed(error, id, &context.shows_cluster()))
         }
@@ -273,7 +274,7 @@ pub fn failed(error: ClientError, id: RequestId, resolve: &str) -> Failure {
 }
 
 fn unknown(why: &str, id: RequestId, resolve: &str) -> Failure {
-    let what = format!("{why}; whether it was done is not known, and it was not sent again");
+    let what = format!("{why}; the outcome is unknown, and the request was not retried");
     Problem::new(Code::UnknownOutcome, what).with_request(id).with_hint(resolve).into()
 }
 

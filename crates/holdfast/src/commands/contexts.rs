@@ -46,10 +46,7 @@ pub enum ContextsVerb {
 /// Runs one verb.
 pub fn run(verb: Option<ContextsVerb>, global: &Global) -> Result<(), Failure> {
     let Some(path) = saved_path() else {
-        return Err(Failure::usage(
-            "there is no place to save contexts in",
-            "name a file with HOLDFAST_CONFIG",
-        ));
+        return Err(Failure::usage("no config file to save contexts in", "name a file with HOLDFAST_CONFIG"));
     };
     let mut saved = Saved::load(Some(&path))?;
     match verb.unwrap_or(ContextsVerb::List) {
@@ -98,7 +95,7 @@ fn list(saved: &Saved, global: &Global) {
 
 fn add(saved: &mut Saved, name: Option<Name>, global: &Global) -> Result<(), Failure> {
     let Some(server) = &global.server else {
-        return Err(Failure::usage("no server is named", "holdfast contexts add NAME --server URL"));
+        return Err(Failure::usage("no server given", "holdfast contexts add NAME --server URL"));
     };
     crate::context::servers(server)
         .iter()
@@ -140,11 +137,11 @@ fn remove(saved: &mut Saved, name: &Name) -> Result<(), Failure> {
 
 fn share(saved: &Saved) -> Result<(), Failure> {
     let (Some(server), Some(token)) = (&saved.server, &saved.token) else {
-        return Err(Failure::usage("root has no token of a server", "sudo holdfast contexts"));
+        return Err(Failure::usage("root has no saved token", "sudo holdfast contexts"));
     };
     let Some(caller) = owner_token::SudoUser::current() else {
         return Err(Failure::usage(
-            "this needs root, and a user who called it",
+            "this command must be run with sudo by a regular user",
             "sudo holdfast contexts share",
         ));
     };
@@ -157,7 +154,7 @@ fn share(saved: &Saved) -> Result<(), Failure> {
 /// A context must not be overwritten.
 fn free(saved: &Saved, name: &Name) -> Result<(), Failure> {
     let is_taken = saved.contexts.contains_key(name) || *name == saved.name() && *saved != Saved::default();
-    let what = format!("there is a context `{name}` already");
+    let what = format!("context `{name}` already exists");
     if is_taken { Err(Failure::usage(what, format!("holdfast contexts remove {name}"))) } else { Ok(()) }
 }
 

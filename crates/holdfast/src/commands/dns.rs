@@ -62,7 +62,7 @@ fn notes(status: &DnsStatus) -> Vec<String> {
                 "{address} of edge {node} is a private address; behind NAT, start the edge with --public-address"
             )),
             None if edge.addresses.is_empty() => {
-                Some(format!("edge {node} knows no address of its own; start it with --public-address"))
+                Some(format!("edge {node} has no known address; start it with --public-address"))
             }
             None => None,
         });
@@ -71,7 +71,7 @@ fn notes(status: &DnsStatus) -> Vec<String> {
         let what = match (status.wanted(name).is_empty(), name.ipv4) {
             (true, true) => "gets no record: no edge has an address",
             (true, false) => "gets no record: it has ipv4 = false, and no edge has an IPv6 address",
-            (false, false) => "has ipv4 = false: clients without IPv6 cannot get in",
+            (false, false) => "has ipv4 = false: clients without IPv6 cannot connect",
             (false, true) => continue,
         };
         notes.push(format!("{} {what}", name.name));

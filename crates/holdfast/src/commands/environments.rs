@@ -72,7 +72,7 @@ fn print_status(status: &EnvStatus, now: Timestamp) {
     output::line("");
     output::line(match (status.converged, status.why.is_empty()) {
         (true, true) => "everything is as declared",
-        (true, false) => "as declared, but not well:",
+        (true, false) => "as declared, but unhealthy:",
         (false, _) => "not as declared:",
     });
     status.why.iter().for_each(|why| output::line(&format!("  {why}")));

@@ -86,11 +86,14 @@ async fn as_declared(
     if lines.is_empty() {
         let known: Vec<&str> = things.iter().map(|it| it.subject.as_str()).collect();
         let there = if known.is_empty() {
-            "it has nothing yet".to_owned()
+            "the environment is empty".to_owned()
         } else {
-            format!("it has {}", known.join(", "))
+            format!("available: {}", known.join(", "))
         };
-        let problem = Problem::new(Code::NotFound, format!("nothing in {place} is called {what:?}; {there}"));
+        let problem = Problem::new(
+            Code::NotFound,
+            format!("{place} has no process, instance or route {what:?}; {there}"),
+        );
         return Err(problem.with_hint("holdfast explain").into());
     }
     let say = |line: &ExplanationLine| match line.why.as_str() {

@@ -18,12 +18,12 @@ pub async fn run(context: &Context, node: Option<&str>) -> Result<(), Failure> {
             0 => String::new(),
             _ => {
                 format!(
-                    "; {} of that is unused and goes after a day, or when space is short",
+                    "; {} of that is unused and is deleted after a day, or when space is short",
                     whole_mib(*unused)
                 )
             }
         };
-        output::note(&format!("{node}: images take {}{unused}", whole_mib(*disk)));
+        output::note(&format!("{node}: images use {}{unused}", whole_mib(*disk)));
     }
     Ok(())
 }

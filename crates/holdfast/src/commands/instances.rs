@@ -62,7 +62,7 @@ pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Fai
         lost.iter().for_each(|line| output::note(line));
         // Scripts get the warning, people can change their mind.
         let yes = !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal();
-        confirm(YesArgs { yes }, &format!("restart {place} all the same?"))?;
+        confirm(YesArgs { yes }, &format!("restart {place} anyway?"))?;
     }
     let request = RestartRequest { process };
     let done = context.write(routes::RESTART, &place.names(), &request).await?;

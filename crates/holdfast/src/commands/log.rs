@@ -64,7 +64,7 @@ fn directory(place: &LogPlace) -> Result<PathBuf, Failure> {
     if dir.is_dir() {
         return Ok(dir);
     }
-    let what = format!("{} is no server's data directory: it has no log/", place.data_dir.display());
+    let what = format!("{} is not a server's data directory: it has no log/", place.data_dir.display());
     Err(Failure::new(Code::NotFound, what, "name it with --data-dir DIR"))
 }
 
@@ -102,7 +102,7 @@ fn verify(dir: &Path, form: Form) -> Result<(), Failure> {
             let torn = |tail| format!("torn end, never acknowledged, cut off at the next start: {tail}");
             lines.extend(verified.torn_tail.as_ref().map(torn));
             lines.extend(verified.problems.iter().map(|problem| format!("DAMAGED  {problem}")));
-            lines.extend(verified.good.then(|| "every record is as it was written".to_owned()));
+            lines.extend(verified.good.then(|| "all records are intact".to_owned()));
             output::outcome(&(lines.join("\n") + "\n"));
         }
     }
@@ -176,7 +176,7 @@ fn way_on(error: &ScanError) -> &'static str {
         _ => None,
     };
     match (error, disk) {
-        (_, Some(ErrorKind::PermissionDenied)) => "run it as the user whose server keeps this directory",
+        (_, Some(ErrorKind::PermissionDenied)) => "run it as the user that owns this directory",
         (_, Some(ErrorKind::ReadOnlyFilesystem)) => {
             "mount the file system writable again: mount -o remount,rw"
         }

@@ -151,7 +151,8 @@ pub enum Daily {
     /// Manage API tokens
     Tokens(OptionalVerb<tokens::TokensVerb>),
     /// Manage users
-    Members(OptionalVerb<users::MembersVerb>),
+    #[command(alias = "members")]
+    Users(OptionalVerb<users::UsersVerb>),
     /// Manage credentials for image registries
     Registries(OptionalVerb<registries::RegistriesVerb>),
     /// Manage webhooks
@@ -238,7 +239,7 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::local(format!("the system gives no event queue: {error}")))?;
+        .map_err(|error| Failure::local(format!("cannot start the async runtime: {error}")))?;
     holdfast_rt::block_on(&runtime, async {
         let command = match command {
             Daily::Cluster(verb) => match cluster::run_offline(verb, global.form()).await? {
@@ -259,10 +260,10 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let done = dispatch(command, &context, global).await;
     if let Some(age) = context.client.age() {
         let old = match age.parse().map(DurationMs::from_ms) {
-            Ok(age) => format!("can be {age} old"),
+            Ok(age) => format!("may be up to {age} old"),
             Err(_) => "is of unknown age".to_owned(),
         };
-        output::note(&format!("what this server knows {old}; others may know something newer"));
+        output::note(&format!("this server's data {old}; other servers may have newer data"));
     }
     let done = done.map_err(|failure| next_step::with_step(failure, &context, lists));
     done.map_err(|failure| if has_password { failure } else { context.explained(failure) })
@@ -291,7 +292,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
         Daily::Tokens(OptionalVerb { verb }) => tokens::run(context, global, verb).await,
-        Daily::Members(OptionalVerb { verb }) => users::run(context, verb).await,
+        Daily::Users(OptionalVerb { verb }) => users::run(context, verb).await,
         Daily::Registries(OptionalVerb { verb }) => registries::run(context, verb).await,
         Daily::Webhooks(OptionalVerb { verb }) => webhooks::run(context, verb).await,
         Daily::Certs(OptionalVerb { verb }) => certificates::run(context, verb).await,

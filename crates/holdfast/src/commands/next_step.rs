@@ -15,7 +15,7 @@ pub const fn lists(command: &Daily) -> &'static str {
         Daily::Nodes(_) => "holdfast nodes list",
         Daily::Volumes(_) => "holdfast volumes list",
         Daily::Tokens(_) => "holdfast tokens list",
-        Daily::Members(_) => "holdfast members list",
+        Daily::Users(_) => "holdfast users list",
         Daily::Registries(_) => "holdfast registries list",
         Daily::Webhooks(_) => "holdfast webhooks list",
         Daily::Cluster(_) => "holdfast cluster status",
@@ -34,7 +34,7 @@ pub fn with_step(mut failure: Failure, context: &Context, lists: &str) -> Failur
         Code::RequestIdReused | Code::RequestVoided | Code::RequestAhead if context.names_request() => {
             Some("the same command without --request-id")
         }
-        Code::NotAWriter => Some("one of them can run the same command"),
+        Code::NotAWriter => Some("ask one of them to run the same command"),
         _ => None,
     };
     let step = typed.or_else(|| if problem.hint.is_none() { of(problem.code, lists) } else { None });
@@ -49,12 +49,12 @@ fn of(code: Code, lists: &str) -> Option<&str> {
         Code::NotFound | Code::NameTaken | Code::TooMany | Code::Conflict => lists,
         Code::InvalidManifest => "correct the manifest there, then the same command",
         Code::InvalidSchema => "correct the schema there, then the same command",
-        Code::ImageNotFound => "name an image that is there or push this one, then the same command",
+        Code::ImageNotFound => "name an existing image or push this one, then the same command",
         Code::RegistryUnauthorized => "holdfast registries login REGISTRY --username NAME",
         Code::ImageInvalid => "push the image again, then the same command",
         Code::ImageUnavailable => "when its registry answers, the same command",
-        Code::BodyTooLarge => "less data in one command: binary values grow by a third when they are sent",
-        Code::NotAReviewer => "one of them can run the same command",
+        Code::BodyTooLarge => "send less data per command: binary values grow by a third when they are sent",
+        Code::NotAReviewer => "ask one of them to run the same command",
         Code::ReviewRequired => "holdfast config draft NAMESPACE KEY=VALUE",
         Code::Unavailable | Code::NoQuorum => "holdfast cluster status",
         _ => return None,

@@ -56,7 +56,7 @@ pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure
         progress.show(&format!("{node}: {status}"));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
             let what =
-                format!("node {node} is not empty within the time given, and the drain goes on: {status}");
+                format!("timed out waiting for node {node} to be empty; the drain continues: {status}");
             return Err(Failure::new(Code::StillGoing, what, "holdfast nodes"));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;

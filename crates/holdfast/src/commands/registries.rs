@@ -90,7 +90,7 @@ async fn import(context: &Context, wanted: Vec<String>, file: DockerConfig) -> R
         } else {
             (format!("logins for {}", there.join(", ")), format!("holdfast registries import {}", there[0]))
         };
-        let what = format!("{} has {what}; name those that the org is to have", file.path().display());
+        let what = format!("{} has {what}; name the ones to import", file.path().display());
         return Err(Failure::usage(what, hint));
     }
     for registry in wanted {

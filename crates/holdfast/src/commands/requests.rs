@@ -37,7 +37,7 @@ pub async fn run(context: &Context, verb: RequestsVerb) -> Result<(), Failure> {
                 Ok(state) => state,
                 // Voiding is idempotent.
                 Err(error @ (ClientError::Unknown { .. } | ClientError::BadAnswer { .. })) => {
-                    let what = format!("{error}; whether it was voided is not known");
+                    let what = format!("{error}; the request may or may not be voided");
                     return Err(Problem::new(Code::UnknownOutcome, what)
                         .with_request(id)
                         .with_hint(format!("holdfast requests void {id}"))
@@ -53,7 +53,7 @@ pub async fn run(context: &Context, verb: RequestsVerb) -> Result<(), Failure> {
                 RequestVerdict::Executed => Outcome::Executed,
                 _ => Outcome::NotExecuted,
             };
-            let what = format!("request {id} has its outcome already and cannot be voided");
+            let what = format!("request {id} already has an outcome and cannot be voided");
             Err(Problem::new(Code::Conflict, what)
                 .with_request(id)
                 .with_outcome(outcome)
@@ -87,14 +87,14 @@ fn print(form: Form, state: &RequestState) {
         RequestVerdict::Executed => "executed",
         RequestVerdict::Refused => "refused",
         RequestVerdict::Voided => "voided",
-        RequestVerdict::Expired => "expired: it can never run any more, and whether it did is no longer kept",
+        RequestVerdict::Expired => "expired: it can no longer run, and its outcome is no longer stored",
         RequestVerdict::NotSeen => "not seen so far",
     };
     let first = format!("{id}  {verdict}{event}{at}{reason}");
     let mut lines = vec![output::plain(&first).into_owned()];
     if !state.attempts.is_empty() {
-        let word = if state.is_final { "that is final" } else { "none of that is final" };
-        lines.push(format!("attempts that the journals know of ({word}):"));
+        let word = if state.is_final { "final" } else { "not final" };
+        lines.push(format!("attempts in the audit journals ({word}):"));
         lines.extend(state.attempts.iter().map(|row| format!("  {}", super::audit::line(row))));
     }
     output::outcome(&(lines.join("\n") + "\n"));

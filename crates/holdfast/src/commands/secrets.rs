@@ -153,7 +153,7 @@ async fn change(context: &Context, place: &EnvironmentName, request: SecretsRequ
 
 fn still_missing(status: &SecretsStatus) -> String {
     let names: Vec<&str> = status.missing.iter().map(SecretKey::as_str).collect();
-    format!("a deploy still waits for more: holdfast secrets set {}", names.join(" "))
+    format!("a deploy is waiting for more secrets: holdfast secrets set {}", names.join(" "))
 }
 
 /// Reads the values to set from the command line, a file, standard input or a prompt.
@@ -168,7 +168,10 @@ fn given(
         let unfit = |why: String| Failure::usage(format!("{}: {why}", from.display()), "NAME='value'");
         let secret = |found: Variable| {
             let name = found.name.parse().map_err(|_| {
-                unfit(format!("line {}: a name has upper-case letters, digits and underscores", found.line))
+                unfit(format!(
+                    "line {}: names may only contain upper-case letters, digits and underscores",
+                    found.line
+                ))
             });
             Ok((name?, SecretText::new(found.text)))
         };
@@ -179,14 +182,15 @@ fn given(
             .collect();
     }
     if names.is_empty() {
-        return Err(usage("nothing was named"));
+        return Err(usage("no secrets given"));
     }
     // The word may be a value in the wrong place: do not print it.
     let names = names.into_iter().map(|given| Some((given.name?, given.value))).collect::<Option<Vec<_>>>();
-    let names = names.ok_or_else(|| usage("a name has upper-case letters, digits and underscores"))?;
+    let names =
+        names.ok_or_else(|| usage("names may only contain upper-case letters, digits and underscores"))?;
     let single = names.len() == 1 && names.iter().all(|(_, value)| value.is_none());
     if file.is_some() && !single {
-        return Err(usage("--file is for one name without a value; for more there is --from FILE"));
+        return Err(usage("--file is for one name without a value; for several, use --from FILE"));
     }
     let piped = file.or_else(|| (!std::io::stdin().is_terminal()).then(|| PathBuf::from("-")));
     if names.iter().any(|(_, value)| value.is_some()) {
@@ -202,7 +206,7 @@ fn given(
                 text[..line].to_owned()
             }
             (None, Some(_)) => {
-                return Err(usage("only one value can be read; for more there is --from FILE"));
+                return Err(usage("only one value can be read; for several, use --from FILE"));
             }
             (None, None) => password::ask_secret(&format!("{name}: "))?,
         };
@@ -227,7 +231,8 @@ fn text_of(path: &Path) -> Result<String, Failure> {
     if read.map_err(|error| failed(error.to_string()))? as u64 == bound {
         return Err(failed("it is too long; all secrets together have at most 1 MiB".to_owned()));
     }
-    String::from_utf8(bytes).map_err(|_| failed("it is not text; encode it, with base64 say".to_owned()))
+    String::from_utf8(bytes)
+        .map_err(|_| failed("it is not text; encode it, for example with base64".to_owned()))
 }
 
 async fn list(context: &Context, place: &EnvironmentName) -> Result<(), Failure> {
@@ -247,7 +252,7 @@ async fn list(context: &Context, place: &EnvironmentName) -> Result<(), Failure>
         let behind = behind(&status);
         if behind > 0 {
             output::note(&format!(
-                "{behind} instances have not version {}: holdfast explain",
+                "{behind} instances do not have version {}: holdfast explain",
                 status.version
             ));
         }
@@ -277,14 +282,12 @@ async fn rotate(context: &Context) -> Result<(), Failure> {
         let next = match done.lacking.as_slice() {
             [] => "other master keys are not needed any more".to_owned(),
             lacking => format!(
-                "no secret opens on {}, where it is not in master.key yet, or which did not answer",
+                "secrets may not be readable on {}: the key is not in master.key yet, or no response",
                 lacking.join(" and ")
             ),
         };
         let (key, all, anew) = (&done.master_key, done.keys, done.anew);
-        output::line(&format!(
-            "master key {key} wraps all {all} data keys, {anew} of them since now; {next}"
-        ));
+        output::line(&format!("master key {key} wraps all {all} data keys, {anew} of them newly; {next}"));
     });
     Ok(())
 }

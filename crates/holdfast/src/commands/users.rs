@@ -1,4 +1,4 @@
-//! `members`, `login` and `logout`
+//! `users`, `login` and `logout`
 
 use super::write_progress;
 use crate::{
@@ -19,7 +19,7 @@ use holdfast_types::DurationMs;
 use holdfast_types::{Name, RequestId};
 
 #[derive(Debug, Subcommand)]
-pub enum MembersVerb {
+pub enum UsersVerb {
     /// List users
     List,
     /// Create a user; the password is prompted for, or read as one line from standard input
@@ -80,37 +80,35 @@ pub struct LoginArgs {
 }
 
 /// Lists, adds, changes, removes.
-pub async fn run(context: &Context, verb: Option<MembersVerb>) -> Result<(), Failure> {
-    let done = match verb.unwrap_or(MembersVerb::List) {
-        MembersVerb::List => return context.list(routes::MEMBERS, &[]).await,
-        MembersVerb::Create { name, role, no_password } => {
+pub async fn run(context: &Context, verb: Option<UsersVerb>) -> Result<(), Failure> {
+    let done = match verb.unwrap_or(UsersVerb::List) {
+        UsersVerb::List => return context.list(routes::MEMBERS, &[]).await,
+        UsersVerb::Create { name, role, no_password } => {
             let prompted = (!no_password).then(|| password::ask_new(&format!("password of {name}: ")));
             let password = prompted.transpose()?;
             let request = PersonRequest { name, role, password };
             context.write(routes::MEMBER_ADD, &[], &request).await?
         }
-        MembersVerb::Set { name, role, password } => {
+        UsersVerb::Set { name, role, password } => {
             if role.is_none() && !password {
-                let what = "nothing was asked for: name a role, or --password to be asked for one";
-                return Err(Failure::usage(what, format!("holdfast members set {name} --password")));
+                let what = "nothing to change: pass --role or --password";
+                return Err(Failure::usage(what, format!("holdfast users set {name} --password")));
             }
             let prompted = password.then(|| password::ask_new(&format!("new password of {name}: ")));
             let change = PersonChange { role, password: prompted.transpose()? };
             context.write(routes::MEMBER_SET, &[&name], &change).await?
         }
-        MembersVerb::Delete { name } => context.write(routes::MEMBER_REMOVE, &[&name], &()).await?,
-        MembersVerb::Link { name, issuer, subject } => {
+        UsersVerb::Delete { name } => context.write(routes::MEMBER_REMOVE, &[&name], &()).await?,
+        UsersVerb::Link { name, issuer, subject } => {
             let identity = PersonIdentity { issuer, subject };
             context.write(routes::MEMBER_LINK, &[&name], &identity).await?
         }
-        MembersVerb::Unlink { name } => context.write(routes::MEMBER_UNLINK, &[&name], &()).await?,
-        MembersVerb::Password => {
-            let current = password::ask("present password: ")?;
+        UsersVerb::Unlink { name } => context.write(routes::MEMBER_UNLINK, &[&name], &()).await?,
+        UsersVerb::Password => {
+            let current = password::ask("current password: ")?;
             let change = PasswordChange { current, password: password::ask_new("new password: ")? };
             let done = context.write(routes::OWN_PASSWORD, &[], &change).await?;
-            context
-                .form
-                .note("your sessions and tokens ended with the old one; next: holdfast login NAME --replace");
+            context.form.note("your sessions and tokens were revoked; next: holdfast login NAME --replace");
             done
         }
     };
@@ -122,7 +120,7 @@ pub async fn run(context: &Context, verb: Option<MembersVerb>) -> Result<(), Fai
 pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Result<(), Failure> {
     let Some(path) = saved_path() else {
         let hint = "name a file with HOLDFAST_CONFIG";
-        return Err(Failure::usage("there is no place to save a token in", hint));
+        return Err(Failure::usage("no config file to save the token in", hint));
     };
     let mut saved = Saved::load(Some(&path))?;
     saved.choose(global)?;
@@ -154,11 +152,11 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     let made = session.create_token(id, &token).await;
     let (who, ended) = (session.answer.clone(), session.logout().await);
     if let Err(error) = ended {
-        output::note(&format!("the session is still open and ends by itself: {error}"));
+        output::note(&format!("the session is still open until it expires: {error}"));
     }
     let receipt = made.map_err(|error| not_made(&error, id, &args.name))?;
     let Some(secret) = receipt.result.secret else {
-        let what = format!("request {id} made a token before, and its secret was in that answer only");
+        let what = format!("request {id} already created a token; its secret was only in the first response");
         let failed = Problem::new(Code::Conflict, what).with_outcome(Outcome::Executed).with_request(id);
         return Err(failed.with_hint(format!("holdfast login {} (without --request-id)", args.name)).into());
     };
@@ -169,7 +167,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
         Failure::usage(what, "name another file with HOLDFAST_CONFIG and log in again")
     })?;
     context.form.print(&who, || {
-        output::line(&format!("{} is logged in as {} until the token ends", who.name, who.role))
+        output::line(&format!("{} is logged in as {} until the token expires", who.name, who.role))
     });
     Ok(())
 }
@@ -178,13 +176,10 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
 fn not_made(error: &ClientError, id: RequestId, name: &Name) -> Failure {
     match error {
         ClientError::Unknown { .. } | ClientError::BadAnswer { .. } => {
-            let what =
-                format!("{error}; whether a token was made is not known, and its secret was not received");
+            let what = format!("{error}; a token may have been created, but its secret was not received");
             Problem::new(Code::UnknownOutcome, what)
                 .with_request(id)
-                .with_hint(format!(
-                    "holdfast login {name} (the other token, if there is one, ends by itself)"
-                ))
+                .with_hint(format!("holdfast login {name} (the other token, if there is one, will expire)"))
                 .into()
         }
         ClientError::Problem(problem) => Failure::of_write(problem.clone()),
@@ -205,7 +200,7 @@ pub async fn logout(context: &Context, global: &Global) -> Result<(), Failure> {
         saved.token = None;
         saved.select(&before)?;
         saved.save(&path).map_err(|error| {
-            let what = format!("the token is revoked, and {} still names it: {error}", path.display());
+            let what = format!("the token is revoked, but is still saved in {}: {error}", path.display());
             Failure::usage(what, format!("rm {}", path.display()))
         })?;
     }

@@ -24,13 +24,13 @@ pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
             let status = reached.map_err(|ended| ended.of_read("holdfast explain"))?;
             context.form.print(&status, || {
                 output::line(&format!("{place} is as declared, as of event {}", status.event));
-                status.why.iter().for_each(|why| output::line(&format!("  but not well: {why}")));
+                status.why.iter().for_each(|why| output::line(&format!("  but unhealthy: {why}")));
             });
             Ok(())
         }
         "ready" => server_ready(context).await,
         _ => Err(Failure::usage(
-            format!("{what:?} is nothing to wait for"),
+            format!("unknown wait condition {what:?}"),
             "holdfast wait converged|ready|dep_…|EVENT",
         )),
     }
@@ -75,11 +75,11 @@ async fn event_there(context: &Context, event: EventId) -> Result<(), Failure> {
             Ok(page) => format!("the log is at event {}", page.head),
             Err(Some(ClientError::Problem(problem))) if is_ahead(&problem) => problem.detail,
             Err(Some(error)) => return Err(Failure::of_read(error)),
-            Err(None) => return Err(too_long("the event is not there")),
+            Err(None) => return Err(too_long("the event was not reached")),
         };
         progress.show(&ends_at);
         if tokio::time::Instant::now() + limits::WAIT_POLL.into() > deadline {
-            return Err(too_long(&format!("event {event} is not there ({ends_at})")));
+            return Err(too_long(&format!("event {event} was not reached ({ends_at})")));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
@@ -91,9 +91,5 @@ fn is_ahead(problem: &Problem) -> bool {
 }
 
 fn too_long(what: &str) -> Failure {
-    Failure::new(
-        Code::StillGoing,
-        format!("{what} within the time given"),
-        "the same command with a longer --timeout",
-    )
+    Failure::new(Code::StillGoing, format!("timed out: {what}"), "the same command with a longer --timeout")
 }

@@ -49,7 +49,8 @@ impl Context {
             WriteResult::Found { state, by } => recovered(&by, *state, since).await,
         };
         let receipt = &executed.receipt;
-        let what = format!("executed at event {}; interrupted before its end was seen", receipt.event);
+        let what =
+            format!("executed at event {}; interrupted while waiting for it to complete", receipt.event);
         let problem = Problem::new(Code::StillGoing, what).with_outcome(Outcome::Executed).with_request(id);
         interrupt::means(problem.with_hint("holdfast wait converged").into(), self.form);
         Ok(executed)
@@ -64,7 +65,7 @@ pub async fn once<T>(
     call: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
 ) -> Result<WriteResult<T>, Failure> {
     let what = format!(
-        "interrupted before an answer came; whether request {id} was executed is not known, and it was not sent again"
+        "interrupted before the server responded; the outcome of request {id} is unknown (not retried)"
     );
     let interrupted = Problem::new(Code::UnknownOutcome, what).with_request(id).with_hint(next);
     interrupt::means(interrupted.into(), context.form);
@@ -78,7 +79,7 @@ pub async fn once<T>(
         // With JSON standard error has only the problem.
         if context.form.is_text() {
             output::note(&format!("{error}"));
-            output::note(&format!("asking the log what became of request {id}"));
+            output::note(&format!("checking the log for the outcome of request {id}"));
         }
     };
     Failpoint::CallBegun.reached();
@@ -88,7 +89,7 @@ pub async fn once<T>(
     let came = came?;
     if let (WriteResult::Found { state, .. }, Form::Text) = (&came, context.form) {
         let event = state.event.unwrap_or(EventId::ZERO);
-        output::note(&format!("the log says: executed at event {event}"));
+        output::note(&format!("confirmed by the log: executed at event {event}"));
     }
     Ok(came)
 }
@@ -98,7 +99,7 @@ fn earlier(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
     let is_expired = problem.code == Code::RequestExpired;
     let tells_nothing = is_expired || problem.exit_code() == 6;
     if let (true, true, Some(id)) = (context.names_request(), tells_nothing, problem.request_id) {
-        problem.detail.push_str("; what became of an earlier sending of this request is not known here");
+        problem.detail.push_str("; the outcome of an earlier attempt of this request is unknown here");
         problem.hint = Some(if is_expired {
             "holdfast status (was it done before? if not: the same command without --request-id)".to_owned()
         } else {
@@ -142,8 +143,10 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
             _ => {}
         }
         if ["token.created", "token.issued"].contains(&event.kind.as_str()) {
-            result.unchanged =
-                Some("executed; its secret was in the answer that was lost, and is nowhere else".to_owned());
+            result.unchanged = Some(
+                "executed; the response with its secret was lost, and the secret cannot be recovered"
+                    .to_owned(),
+            );
         }
         events.push(EventSummary { id: event.id, kind: event.kind, subject: event.subject.id });
     }

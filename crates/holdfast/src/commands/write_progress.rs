@@ -65,7 +65,7 @@ impl Ended {
     pub fn of_read(self, next: &str) -> Failure {
         let what = match self.why {
             Why::Unread(error) => return Failure::of_read(error),
-            Why::NoAnswer => Self::unknown(&self.whether, "no answer came in the time given"),
+            Why::NoAnswer => Self::unknown(&self.whether, "timed out waiting for a response"),
             Why::NotYet(why) => why,
         };
         Failure::new(Code::StillGoing, what, next)
@@ -75,7 +75,7 @@ impl Ended {
     pub fn of_write(self, receipt: &Receipt, next: &str) -> Failure {
         let what = match self.why {
             Why::Unread(error) => Self::unknown(&self.whether, error),
-            Why::NoAnswer => Self::unknown(&self.whether, "no answer came in the time given"),
+            Why::NoAnswer => Self::unknown(&self.whether, "timed out waiting for a response"),
             Why::NotYet(why) => why,
         };
         begun(receipt, &what, next)
@@ -107,7 +107,7 @@ pub async fn finish(
     if let Some(place) = place.filter(|_| context.wait) {
         match (&unread, receipt.result.deploy) {
             (Some(why), _) => {
-                let what = format!("what it began could not be read: {why}");
+                let what = format!("its progress could not be read: {why}");
                 failure = Some(begun(&receipt, &what, &place.wait_converged()));
             }
             (None, Some(id)) => match deploy_to_end(context, place, id, receipt.event).await {
@@ -235,8 +235,7 @@ pub async fn deploy_to_end(
         let waits_for = row.reason.as_deref().map_or(String::new(), |reason| format!(": {reason}"));
         progress.show(&format!("{} {waited}{waits_for}", row.state));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
-            let why =
-                format!("deploy {deploy} has neither succeeded nor failed in the time given{waits_for}");
+            let why = format!("timed out waiting for deploy {deploy}{waits_for}");
             return Err(ended(Why::NotYet(why)));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
@@ -272,7 +271,7 @@ pub async fn converged(
         progress
             .show(&format!("waiting: {}", status.why.first().map_or("not as declared yet", String::as_str)));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
-            let why = format!("{place} is not as declared within the time given: {}", status.why.join("; "));
+            let why = format!("timed out waiting for {place} to converge: {}", status.why.join("; "));
             return Err(ended(Why::NotYet(why)));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
@@ -297,7 +296,7 @@ pub async fn persistently<T>(
                 return Err(Some(ClientError::Problem(problem)));
             }
             Ok(Err(error)) => {
-                progress.show(&format!("{error}; asking again"));
+                progress.show(&format!("{error}; retrying"));
                 last = Some(error);
             }
         }

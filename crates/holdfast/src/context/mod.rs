@@ -115,12 +115,12 @@ impl Context {
         let known = saved.servers();
         let named = global.server.as_deref().map_or_else(|| known.clone(), |list| pinned(list, &known));
         if named.is_empty() || named.len() > CLIENT_SERVERS {
-            let what = format!("--server takes 1 to {} URLs, with commas between", CLIENT_SERVERS);
+            let what = format!("--server takes 1 to {} comma-separated URLs", CLIENT_SERVERS);
             return Err(Failure::usage(what, "holdfast --server http://127.0.0.1:7070 …"));
         }
         let stranger = named.iter().find(|server| !is_known(server, &known));
         let withheld = stranger.filter(|_| global.token.is_none() && saved.token.is_some()).map(|stranger| {
-            format!("the saved token is for {} only, and is not shown to {stranger}", known.join(","))
+            format!("the saved token is for {} only, and is not sent to {stranger}", known.join(","))
         });
         let token = global.token.clone().or_else(|| saved.token.filter(|_| stranger.is_none()));
         let answer = limits::CLIENT_RESPONSE_TIMEOUT.as_ms();
@@ -162,7 +162,7 @@ impl Context {
         if let Some(why) = self.withheld.as_ref().filter(|_| failure.problem.code == Code::Unauthenticated) {
             failure.problem.detail.clone_from(why);
             return failure.with_hint(
-                "name only servers that it is for; or give a token for all of them with HOLDFAST_TOKEN",
+                "name only the saved token's servers, or give a token for all of them with HOLDFAST_TOKEN",
             );
         }
         failure
@@ -377,7 +377,7 @@ mod tests {
         };
         let both = "https://10.0.0.1:7070,https://elsewhere:7070";
         let why =
-            "the saved token is for https://10.0.0.1:7070 only, and is not shown to https://elsewhere:7070";
+            "the saved token is for https://10.0.0.1:7070 only, and is not sent to https://elsewhere:7070";
         assert_eq!(detail(both, None), why);
         for (server, token) in [(both, Some("another")), ("https://10.0.0.1:7070", None)] {
             assert_eq!(detail(server, token), "the request carries no token");

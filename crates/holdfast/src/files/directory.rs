@@ -170,7 +170,7 @@ fn step(dir: impl AsFd, part: &OsStr) -> io::Result<OwnedFd> {
 fn behind_link(error: Errno, name: &OsStr) -> io::Error {
     match error {
         Errno::LOOP | Errno::NOTDIR => io::Error::other(format!(
-            "{} is a link or no directory, and no link is followed here",
+            "{} is a symlink or not a directory; symlinks are not followed here",
             name.display()
         )),
         error => error.into(),

@@ -86,8 +86,8 @@ impl ManifestError {
     pub(super) fn syntax(file: &str, text: &str, error: &toml::de::Error) -> Self {
         let at = error.span().map(|span| Spot::of(text, &span));
         let what = match error.message() {
-            "duplicate key" => "this key is given twice".to_owned(),
-            message => format!("this is not TOML: {message}"),
+            "duplicate key" => "duplicate key".to_owned(),
+            message => format!("invalid TOML: {message}"),
         };
         Self { file: file.to_owned(), at, path: None, what, next: None }
     }
@@ -116,12 +116,12 @@ fn explain(message: &str, path: Option<&str>) -> (String, Option<String>) {
     }
     if let Some((given, known)) = quoted_after(message, "unknown variant ") {
         let key = path.map_or(String::new(), |path| format!("{path}: "));
-        return (format!("{key}`{given}` is not one of its values"), Some(nearest(&given, &known)));
+        return (format!("{key}invalid value `{given}`"), Some(nearest(&given, &known)));
     }
     if let Some((key, _)) = quoted_after(message, "missing field ") {
         let within = path.map_or("the manifest".to_owned(), str::to_owned);
         return (
-            format!("{within} has no `{key}`, which it needs"),
+            format!("{within} is missing the required key `{key}`"),
             Some(format!("add {key} = {}", example(&key))),
         );
     }
@@ -130,8 +130,8 @@ fn explain(message: &str, path: Option<&str>) -> (String, Option<String>) {
     if let Some(rest) = message.strip_prefix("invalid type: ") {
         let (got, wanted) = rest.split_once(", expected ").unwrap_or((rest, "something else"));
         let next = match unit_example(key) {
-            Some(example) => format!("wants a whole number and a unit in quotes, as in {example}"),
-            None => format!("wants {}", plain(wanted)),
+            Some(example) => format!("expected a whole number and a unit in quotes, as in {example}"),
+            None => format!("expected {}", plain(wanted)),
         };
         return (format!("{named}is {}", plain(got)), Some(next));
     }
@@ -139,7 +139,7 @@ fn explain(message: &str, path: Option<&str>) -> (String, Option<String>) {
         let (got, wanted) = rest.split_once(", expected ").unwrap_or((rest, "something else"));
         return (
             format!("{named}is {}", plain(got)),
-            Some(format!("wants {}", range(key, wanted).unwrap_or_else(|| plain(wanted)))),
+            Some(format!("expected {}", range(key, wanted).unwrap_or_else(|| plain(wanted)))),
         );
     }
     (format!("{named}{message}"), None)
@@ -165,7 +165,7 @@ fn range(key: &str, wanted: &str) -> Option<String> {
         ("replicas", "u32") => Some(format!("a whole number from 0 to {}", limits::REPLICAS)),
         (_, "u16") => Some(format!("a whole number from 0 to {}", u16::MAX)),
         (_, "u32") => Some(format!("a whole number from 0 to {}", u32::MAX)),
-        (_, "u64" | "usize") => Some("a whole number from 0 on".to_owned()),
+        (_, "u64" | "usize") => Some("a whole number, 0 or greater".to_owned()),
         _ => None,
     }
 }
@@ -233,6 +233,6 @@ fn nearest(given: &str, known: &[String]) -> String {
         .min();
     match close {
         Some((_, word)) => format!("did you mean `{word}`?"),
-        None => format!("known here: {}", known.join(", ")),
+        None => format!("expected one of: {}", known.join(", ")),
     }
 }

@@ -42,7 +42,7 @@ pub fn read(path: Option<&Path>) -> Result<Manifest, ManifestError> {
                 ("there is no such file".into(), "holdfast apply -f PATH/TO/holdfast.toml")
             }
             ErrorKind::CrossesDevices => {
-                (error.to_string(), "holdfast apply -f holdfast.toml takes it anyway")
+                (error.to_string(), "holdfast apply -f holdfast.toml uses it anyway")
             }
             ErrorKind::FileTooLarge => (error.to_string(), "is this the right file?"),
             ErrorKind::InvalidData => (error.to_string(), "save it as UTF-8"),

@@ -68,7 +68,7 @@ holdfast.toml:11:1: unknown key `replica` in processes.web
 holdfast.toml:3:1: unknown key `owner`
   |
 3 | owner = 5
-  | ^^^^^ known here: schema, app, image, processes, routes, volumes, secrets, config, deploy, network
+  | ^^^^^ expected one of: schema, app, image, processes, routes, volumes, secrets, config, deploy, network
 "#,
     );
     check(
@@ -102,7 +102,7 @@ fn type_error_names_expected_type() {
 holdfast.toml:11:12: processes.web.replicas: is the text "two"
    |
 11 | replicas = "two"
-   |            ^^^^^ wants a whole number
+   |            ^^^^^ expected a whole number
 "#,
     );
     check(
@@ -112,7 +112,7 @@ holdfast.toml:11:12: processes.web.replicas: is the text "two"
 holdfast.toml:9:10: processes.web.memory: is the number `256`
   |
 9 | memory = 256
-  |          ^^^ wants a whole number and a unit in quotes, as in "256Mi"
+  |          ^^^ expected a whole number and a unit in quotes, as in "256Mi"
 "#,
     );
     check(
@@ -122,7 +122,7 @@ holdfast.toml:9:10: processes.web.memory: is the number `256`
 holdfast.toml:8:11: processes.web.command: is the text "/bin/shop serve"
   |
 8 | command = "/bin/shop serve"
-  |           ^^^^^^^^^^^^^^^^^ wants a list: [ … ]
+  |           ^^^^^^^^^^^^^^^^^ expected a list: [ … ]
 "#,
     );
     check(
@@ -132,7 +132,7 @@ holdfast.toml:8:11: processes.web.command: is the text "/bin/shop serve"
 holdfast.toml:11:12: processes.web.replicas: is the number `-1`
    |
 11 | replicas = -1
-   |            ^^ wants a whole number from 0 to 1000
+   |            ^^ expected a whole number from 0 to 1000
 "#,
     );
 }
@@ -143,7 +143,7 @@ fn reports_missing_size_or_duration_unit() {
         "\"256Mi\"",
         "\"256\"",
         r#"
-holdfast.toml:9:10: processes.web.memory: "256" is not a valid size: wants a unit: B, Ki, Mi, Gi or Ti, as in "256Mi"
+holdfast.toml:9:10: processes.web.memory: "256" is not a valid size: expected a unit: B, Ki, Mi, Gi or Ti, as in "256Mi"
   |
 9 | memory = "256"
   |          ^^^^^
@@ -153,7 +153,7 @@ holdfast.toml:9:10: processes.web.memory: "256" is not a valid size: wants a uni
         "interval = \"5s\"",
         "interval = \"5\"",
         r#"
-holdfast.toml:13:70: processes.web.health.interval: "5" is not a valid duration: wants a whole number and a unit: ms, s, m, h or d, as in "5s"
+holdfast.toml:13:70: processes.web.health.interval: "5" is not a valid duration: expected a whole number and a unit: ms, s, m, h or d, as in "5s"
    |
 13 | health = { type = "http", port = "http", path = "/ready", interval = "5", timeout = "1s", grace = "10s" }
    |                                                                      ^^^
@@ -167,7 +167,7 @@ fn unknown_enum_value_suggests_closest_match() {
         "mode = \"tls\"",
         "mode = \"tsl\"",
         r#"
-holdfast.toml:19:8: routes[0].mode: `tsl` is not one of its values
+holdfast.toml:19:8: routes[0].mode: invalid value `tsl`
    |
 19 | mode = "tsl"
    |        ^^^^^ did you mean `tls`?
@@ -181,7 +181,7 @@ fn a_missing_key_is_named_with_an_example() {
         "memory = \"256Mi\"\n",
         "",
         r#"
-holdfast.toml:7:1: processes.web has no `memory`, which it needs
+holdfast.toml:7:1: processes.web is missing the required key `memory`
   |
 7 | [processes.web]
   | ^^^^^^^^^^^^^^^ add memory = "256Mi"
@@ -195,7 +195,7 @@ fn broken_rules_point_at_the_value() {
         "replicas = 2",
         "replicas = 0",
         r#"
-holdfast.toml:11:12: processes.web.replicas: is 0; wants 1 to 1000 (to stop a process: holdfast scale web=0)
+holdfast.toml:11:12: processes.web.replicas: is 0; expected 1 to 1000 (to stop a process: holdfast scale web=0)
    |
 11 | replicas = 0
    |            ^
@@ -205,7 +205,7 @@ holdfast.toml:11:12: processes.web.replicas: is 0; wants 1 to 1000 (to stop a pr
         "replicas = 2",
         "replicas = 1_000_000",
         r#"
-holdfast.toml:11:12: processes.web.replicas: is 1000000; wants 1 to 1000 (to stop a process: holdfast scale web=0)
+holdfast.toml:11:12: processes.web.replicas: is 1000000; expected 1 to 1000 (to stop a process: holdfast scale web=0)
    |
 11 | replicas = 1_000_000
    |            ^^^^^^^^^
@@ -215,7 +215,7 @@ holdfast.toml:11:12: processes.web.replicas: is 1000000; wants 1 to 1000 (to sto
         "process = \"web\"",
         "process = \"wbe\"",
         r#"
-holdfast.toml:17:11: routes[0].process: no process "wbe"; there is web
+holdfast.toml:17:11: routes[0].process: no process "wbe"; available: web
    |
 17 | process = "wbe"
    |           ^^^^^
@@ -225,7 +225,7 @@ holdfast.toml:17:11: routes[0].process: no process "wbe"; there is web
         "host = \"shop.example\"\n",
         "",
         r#"
-holdfast.toml:15:1: routes[0].host: a tls route needs the host name it answers to
+holdfast.toml:15:1: routes[0].host: a tls route requires a host name
    |
 15 | [[routes]]
    | ^^^^^^^^^^
@@ -262,12 +262,12 @@ fn placement_errors_include_location() {
 #[test]
 fn toml_syntax_error_includes_location() {
     let error = error_for("replicas = 2", "replicas = = 2");
-    assert!(error.starts_with("holdfast.toml:11:12: this is not TOML: "), "{error}");
+    assert!(error.starts_with("holdfast.toml:11:12: invalid TOML: "), "{error}");
     check(
         "replicas = 2",
         "replicas = 2\nreplicas = 3",
         r#"
-holdfast.toml:12:1: this key is given twice
+holdfast.toml:12:1: duplicate key
    |
 12 | replicas = 3
    | ^^^^^^^^
@@ -283,7 +283,7 @@ fn name_and_host_errors_include_location() {
         "app = \"shop\"",
         "app = \"Shop\"",
         r#"
-holdfast.toml:2:7: app: "Shop" is not a valid name: wants lower-case letters, digits and hyphens only
+holdfast.toml:2:7: app: "Shop" is not a valid name: expected lower-case letters, digits and hyphens only
   |
 2 | app = "Shop"
   |       ^^^^^^
@@ -331,18 +331,15 @@ fn non_manifest_files_give_clear_errors() {
 #[test]
 fn errors_list_valid_units_and_ranges() {
     let error = error_for("memory = \"256Mi\"", "memory = \"64MB\"");
-    assert!(
-        error.contains("\"64MB\"") && error.contains("unit is not known; the units are B, Ki, Mi"),
-        "{error}"
-    );
+    assert!(error.contains("\"64MB\"") && error.contains("unknown unit; the units are B, Ki, Mi"), "{error}");
     let error = error_for("port = 8080", "port = 84430");
     assert!(
-        error.contains("the number `84430`") && error.contains("wants a whole number from 1 to 65535"),
+        error.contains("the number `84430`") && error.contains("expected a whole number from 1 to 65535"),
         "{error}"
     );
     let error = error_for("replicas = 2", "replicas = -1");
     assert!(
-        error.contains("the number `-1`") && error.contains("wants a whole number from 0 to 1000"),
+        error.contains("the number `-1`") && error.contains("expected a whole number from 0 to 1000"),
         "{error}"
     );
 }
@@ -372,7 +369,7 @@ fn accepts_only_regular_file_or_stdin() {
 fn rejects_unreadable_image_with_line_number() {
     let good = "registry.example/shop:1.4";
     let error = error_for(good, "Registry.Example/SHOP: 1.4");
-    assert!(error.starts_with("holdfast.toml:5:7: image.ref: wants registry/name:tag"), "{error}");
+    assert!(error.starts_with("holdfast.toml:5:7: image.ref: expected registry/name:tag"), "{error}");
     for valid in ["shop", "oci:image:v1", "oci:../image", "[::1]:5000/shop:1", "localhost:5000/shop"] {
         parse("holdfast.toml", &GOOD.replacen(good, valid, 1)).expect(valid);
     }
@@ -410,13 +407,13 @@ fn volume_errors_include_location() {
     with("db-wal", "db2").expect("a path beside another");
     let wal = "\"/var/lib/db-wal\"";
     for (from, to, expected) in [
-        ("'db'", "'bd'", "36:11: volumes[1].process: no process \"bd\"; there is db, web"),
+        ("'db'", "'bd'", "36:11: volumes[1].process: no process \"bd\"; available: db, web"),
         ("\"wal\"", "\"data\"", "35:8: volumes[1].name: an earlier volume is named data"),
         ("\"wal\"\nprocess = 'db'", "\"data\"\nprocess = 'web'", "process db mounts data already"),
         ("db-wal", "db/wal", "37:8: volumes[1].path: volume data is at /var/lib/db, and one volume cannot"),
         (wal, "'/var'", "volume data is at /var/lib/db"),
         (wal, "'/var/lib/db'", "volume data is at /var/lib/db"),
-        (wal, "'wal'", "wants an absolute path"),
+        (wal, "'wal'", "expected an absolute path"),
         (wal, "'/'", "cannot replace the whole image"),
         (wal, "'/wal/'", "without ., .., //"),
         (wal, "'/wal/../proc'", "without ., .., //"),
@@ -424,16 +421,16 @@ fn volume_errors_include_location() {
         (wal, "'/proc/wal'", "Holdfast mounts /proc"),
         (wal, "'/run'", "Holdfast mounts /run/secrets"),
         (wal, "'/etc'", "Holdfast mounts /etc/hosts"),
-        ("64Mi", "1Mi", "38:8: volumes[1].size: is 1Mi; wants 16Mi to"),
-        ("db:999", "db:", "30:9: volumes[0].owner: wants USER or USER:GROUP"),
+        ("64Mi", "1Mi", "38:8: volumes[1].size: is 1Mi; expected 16Mi to"),
+        ("db:999", "db:", "30:9: volumes[0].owner: expected USER or USER:GROUP"),
         ("db:999", "1:2:3", "volumes[0].owner"),
         ("db:999", "4294967295", "volumes[0].owner"),
-        ("keep = 7", "keep = 0", "31:33: volumes[0].backup.keep: is 0; wants 1 to"),
-        ("6h", "10ms", "volumes[0].backup.every: wants 1s to"),
+        ("keep = 7", "keep = 0", "31:33: volumes[0].backup.keep: is 0; expected 1 to"),
+        ("6h", "10ms", "volumes[0].backup.every: expected 1s to"),
         ("keep = 7", "keep = 7, verify_every = '0s'", "volumes[0].backup.verify_every"),
-        ("10Mi", "1Ki", "volumes[0].backup.rate: wants at least 64Ki"),
+        ("10Mi", "1Ki", "volumes[0].backup.rate: expected at least 64Ki"),
         ("/bin/check", "\\u0000", "volumes[0].backup.verify: a NUL"),
-        ("/bin/flush", "", "volumes[0].snapshot.before: wants the program first"),
+        ("/bin/flush", "", "volumes[0].snapshot.before: expected the program first"),
     ] {
         let error = with(from, to).expect_err(to).to_string();
         assert!(error.contains(expected), "{to}: {error}");

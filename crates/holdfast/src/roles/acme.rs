@@ -32,7 +32,7 @@ pub struct AcmeArgs {
     /// A program that sets TXT records, which wildcards need; it is run as: PROGRAM present|cleanup NAME VALUE
     #[arg(long, value_name = "PROGRAM")]
     pub acme_dns_command: Option<PathBuf>,
-    /// The DNS server that is asked where names lead, as in 192.0.2.53:53 [default: the resolver of the system]
+    /// The DNS server for resolving names, as in 192.0.2.53:53 [default: the resolver of the system]
     #[arg(long, value_name = "ADDRESS")]
     pub acme_resolver: Option<SocketAddr>,
     /// An address that leads to the edges from outside, as behind NAT or a load balancer; can be repeated

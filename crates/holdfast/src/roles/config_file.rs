@@ -58,7 +58,7 @@ fn flags(
     let known = || role.get_arguments().filter(is_allowed);
     let Some(arg) = known().find(|arg| arg.get_long() == Some(key)) else {
         let names: Vec<&str> = known().filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long).collect();
-        let what = format!("{}: `{key}` is no flag of `{}`", path.display(), role.get_name());
+        let what = format!("{}: `{key}` is not a flag of `{}`", path.display(), role.get_name());
         return Err(Failure::usage(what, format!("the keys are: {}", names.join(", "))));
     };
     let source = given.value_source(arg.get_id().as_str());
@@ -74,7 +74,8 @@ fn flags(
         Value::Integer(number) => number.to_string(),
         Value::Float(number) => number.to_string(),
         _ => {
-            let what = format!("{}: `{key}` must be one value, as the flag takes it", path.display());
+            let what =
+                format!("{}: `{key}` must be a single value that is valid for the flag", path.display());
             return Err(Failure::usage(what, format!("holdfast {} --help", role.get_name())));
         }
     };
@@ -126,11 +127,13 @@ mod tests {
             assert_eq!(failure.exit, 2);
             failure.problem.detail.clone()
         };
-        assert!(error("listne = \"127.0.0.1:1\"\n").contains("server.toml: `listne` is no flag of `server`"));
+        assert!(
+            error("listne = \"127.0.0.1:1\"\n").contains("server.toml: `listne` is not a flag of `server`")
+        );
         assert!(error("listen = \n").contains("line 1"), "{}", error("listen = \n"));
-        assert!(error("listen = [1]\n").contains("one value"));
+        assert!(error("listen = [1]\n").contains("a single value"));
         assert!(error("listen = \"nowhere\"\n").contains("nowhere"));
-        assert!(error("config = \"other.toml\"\n").contains("`config` is no flag"));
+        assert!(error("config = \"other.toml\"\n").contains("`config` is not a flag"));
     }
 
     #[test]

@@ -45,8 +45,12 @@ struct ProviderEntry {
 /// # Errors
 /// The file cannot be read or is invalid.
 pub fn load(path: &Path, listen: SocketAddr) -> Result<Settings, Failure> {
-    let failed =
-        |why: String| Failure::usage(format!("{}: {why}", path.display()), "docs/login.md shows such a file");
+    let failed = |why: String| {
+        Failure::usage(
+            format!("{}: {why}", path.display()),
+            "set url, and in each [[provider]] table: name, issuer, client_id and client_secret_file",
+        )
+    };
     let text = files::read_text(path, PROVIDERS_FILE_BYTES).map_err(|error| failed(error.to_string()))?;
     let file: ProvidersFile =
         toml::from_str(&text).map_err(|error| failed(error.to_string().trim_end().to_owned()))?;
@@ -61,8 +65,7 @@ pub fn load(path: &Path, listen: SocketAddr) -> Result<Settings, Failure> {
     settings.check().map_err(|error| failed(whole(&error)))?;
     // On loopback it can be behind a proxy that speaks TLS.
     if !listen.ip().is_loopback() && !settings.url.starts_with("https:") {
-        let why =
-            format!("url {:?}: must begin with https: on {listen} this server speaks TLS", settings.url);
+        let why = format!("url {:?}: must begin with https: on {listen} this server uses TLS", settings.url);
         return Err(failed(why));
     }
     Ok(settings)
@@ -127,7 +130,7 @@ client_secret_file = "corp.secret"
         };
         assert!(error(FILE, 0o640).contains("corp.secret: other users can read"));
         assert!(error(&FILE.replace("client_id", "client"), 0o600).contains("unknown field `client`"));
-        assert!(error(&FILE.replace("https://login", "http://login"), 0o600).contains("wants https"));
+        assert!(error(&FILE.replace("https://login", "http://login"), 0o600).contains("must use https"));
         assert!(error(&FILE.replace("corp.secret", "none"), 0o600).contains("none: No such file"));
         assert!(error("url = \"https://holdfast.example\"", 0o600).contains("0 providers"));
     }

@@ -98,9 +98,9 @@ impl Machine {
         };
         let next = match error.kind() {
             ErrorKind::PermissionDenied => {
-                format!("the same command with sudo, or a port from 1024 on: {flag} …")
+                format!("the same command with sudo, or a port above 1023: {flag} …")
             }
-            _ => format!("name another address with {flag}, or find who has it with: ss -ltnp"),
+            _ => format!("name another address with {flag}, or find the process with: ss -ltnp"),
         };
         Err(Failure::cannot_start(format!("cannot listen on {address}: {why}"), Some(&next)))
     }

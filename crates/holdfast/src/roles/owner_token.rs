@@ -43,7 +43,7 @@ pub fn hand_over(server: &str, token: &str, data_dir: &Path) {
 /// token of this server, gets the new address.
 pub fn update_context(server: &str, is_own_token: impl Fn(&str) -> bool) {
     match moved(saved_path(), server, is_own_token) {
-        Ok(Some(path)) => output::note(&format!("{} names {server} from now on", path.display())),
+        Ok(Some(path)) => output::note(&format!("{} now points to {server}", path.display())),
         Ok(None) => {}
         Err(why) => tracing::warn!(why, "the saved context still names another address"),
     }
@@ -80,7 +80,11 @@ fn save(server: &str, token: &str) -> Result<String, String> {
     saved.keep(server, token);
     saved.save(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     let name = saved.name();
-    let back = if name == before { String::new() } else { format!("; back: holdfast contexts use {before}") };
+    let back = if name == before {
+        String::new()
+    } else {
+        format!("; to switch back: holdfast contexts use {before}")
+    };
     Ok(format!("saved in {} as context `{name}`, which is in use now{back}", path.display()))
 }
 

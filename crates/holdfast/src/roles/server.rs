@@ -114,7 +114,7 @@ pub fn start_failure(error: &ServerError, data_dir: &Path) -> Failure {
         ServerError::Listen { .. } => Some("name an address of this machine with --listen"),
         ServerError::Tls { .. } => Some("--listen 127.0.0.1:7070, until it is fixed"),
         ServerError::Log { source: LogError::Repair(_), .. } => {
-            Some("start it again when other members run; see docs/runbooks/damaged-record.md")
+            Some("start it again when other members run, so that it can repair its log from them")
         }
         ServerError::Log { source, .. } => match source.open_error() {
             Some(OpenError::Locked { .. }) => {

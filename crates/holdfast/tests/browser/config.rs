@@ -41,7 +41,7 @@ impl ConfigConsole {
 
     /// A member in a browser of its own.
     pub fn member(&self, name: &str) -> Browser {
-        self.says(&["members", "create", name, "--role", "admin"], &format!("{PASSWORD}\n"));
+        self.says(&["users", "create", name, "--role", "admin"], &format!("{PASSWORD}\n"));
         let browser = Browser::start(&At::here());
         browser.go(&format!("{}/config", self.platform.url()));
         browser.type_in("#name", name);
@@ -189,7 +189,7 @@ fn reads(reader: &Browser, url: &str) {
     assert!(!reader.has("form[action*=\"/do/\"]"), "a viewer changes nothing");
     reader.without_script(false);
     reader.go(&format!("{url}/config/shop%2Fprod/values/db%2Fpool"));
-    reader.reads("hidden by a nearer one");
+    reader.reads("overridden");
     accessible(reader, "a value");
     reader.picture(&picture("value-light.png"));
     reader.go(&format!("{url}/config/shop%2Fprod/compare?to=2"));

@@ -144,7 +144,7 @@ fn stale(fixture: &DeletionFixture, browser: &Browser) {
         .expect("scaled");
     browser.type_in("#typed", "demo/beta");
     browser.send("delete-env");
-    browser.reads("What was shown has changed");
+    browser.reads("The preview is out of date");
     browser.reads("instances of web was 2 and is 3");
     browser.reads("not executed");
     accessible(browser, "a deletion that went stale");

@@ -92,7 +92,7 @@ fn a_person_logs_in_and_reads_every_page() {
     accessible(&browser, "the login");
     browser.type_in("#token", "hf_wrong");
     browser.click("#with-token");
-    browser.reads("the token is not known here");
+    browser.reads("the token is unknown");
     accessible(&browser, "a login that failed");
     browser.go(&format!("{url}/nodes"));
     browser.type_in("#token", &owner(&server.platform));

@@ -76,21 +76,21 @@ fn says_who(browser: &Browser, who: &str) {
 fn user_logs_in_through_linked_real_provider() {
     let mut fixture = OidcFixture::new();
     let (url, browser) = (fixture.platform.url(), Browser::start(&At::here()));
-    fixture.cli(&["members", "create", "ann", "--role", "developer", "--no-password"]);
+    fixture.cli(&["users", "create", "ann", "--role", "developer", "--no-password"]);
     browser.go(&format!("{url}/login"));
     browser.reads("Log in with Example Corp");
     accessible(&browser, "a login with a provider");
     browser.picture(&picture("login-provider-light.png"));
     browser.click("#providers a");
     says_who(&browser, "ann-248289");
-    browser.reads("No member belongs to this identity");
+    browser.reads("No user is linked to this identity");
     accessible(&browser, "a login of nobody");
-    let command = format!("holdfast members link NAME --issuer {} --subject ann-248289", fixture.issuer);
+    let command = format!("holdfast users link NAME --issuer {} --subject ann-248289", fixture.issuer);
     browser.reads(&command);
     assert!(!browser.seen().contains("Log out"));
     let linked = command.replace("NAME", "ann");
     fixture.cli(&linked.split(' ').skip(1).collect::<Vec<_>>());
-    let listed = fixture.cli(&["members", "list"]);
+    let listed = fixture.cli(&["users", "list"]);
     assert!(listed.contains(&format!("ann-248289 at {}", fixture.issuer)), "{listed}");
     // The provider knows the browser by now and asks nothing.
     browser.go(&format!("{url}/login?to=%2Fapps"));
@@ -111,7 +111,7 @@ fn user_logs_in_through_linked_real_provider() {
     browser.send("own-token");
     browser.reads("The secret, shown only once:");
     browser.go(&format!("{url}/events"));
-    fixture.cli(&["members", "unlink", "ann"]);
+    fixture.cli(&["users", "unlink", "ann"]);
     wait_for("the end of the session to be said", SOON, || {
         browser.text("#lost").contains("Your session has ended").then_some(())
     })

@@ -40,7 +40,7 @@ fn promotion_explain_cancel_confirm_and_stale_rejection() {
     let browser = Browser::start(&beside(&cluster, 1));
     browser.log_in(URL, cluster.token());
     explain(&browser, "promote", NAMES[1], "the primary is gone");
-    browser.reads("An invariant forbids it");
+    browser.reads("Invariant violation");
     accessible(&browser, "a denial");
     cluster.kill(0);
     browser.go(&format!("{URL}/cluster"));
@@ -67,7 +67,7 @@ fn promotion_explain_cancel_confirm_and_stale_rejection() {
     assert_eq!(epoch(&cluster, 1), before + 1);
     browser.window(&fence);
     browser.send("fence");
-    browser.reads("What was shown has changed");
+    browser.reads("The preview is out of date");
     browser.reads(&format!("epoch was {before} and is {}", before + 1));
     browser.reads("not executed");
     accessible(&browser, "an act that went stale");

@@ -63,5 +63,5 @@ fn cookie_is_secure_over_tls() {
     browser.reads("You are logged out.");
     assert_eq!(browser.cookies(), serde_json::json!([]), "the browser has forgotten it");
     browser.go(&format!("http://127.0.0.1:{port}/"));
-    browser.reads("this port speaks TLS");
+    browser.reads("plain HTTP request sent to a TLS port");
 }

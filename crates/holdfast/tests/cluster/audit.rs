@@ -143,7 +143,7 @@ fn the_command_line_tells_the_same(cluster: &Cluster, attempts: &[(String, &'sta
     let shown = cluster.cli(0, &["requests", "show", denied]);
     assert_eq!(shown.code, 7, "it was never seen by the log: {shown:?}");
     assert!(shown.stdout.contains("not seen so far") && shown.stdout.contains("denied"), "{shown:?}");
-    assert!(shown.stdout.contains("none of that is final"), "{shown:?}");
+    assert!(shown.stdout.contains("(not final)"), "{shown:?}");
 }
 
 fn a_cut_line_and_a_flipped_byte_are_found(cluster: &mut Cluster) {
@@ -197,11 +197,11 @@ fn full_disk_rejects_guarded_actions_and_shows_in_readiness() {
     let call = Call { method: "POST", path: "/v1/cluster/fence", headers: &headers, body: Some(&body) };
     let refused = cluster.call(0, &call, ANSWER).expect("an answer");
     assert_eq!((refused.status, refused.code()), (503, "unavailable"), "{refused:?}");
-    assert!(refused.body["detail"].as_str().is_some_and(|text| text.contains("must be written down")));
+    assert!(refused.body["detail"].as_str().is_some_and(|text| text.contains("cannot record the")));
     let ready = cluster.get(0, "/health/ready").expect("an answer");
     assert_eq!(ready.status, 200, "{ready:?}");
     let reason = ready.body["reason"].as_str().unwrap_or_default();
-    assert!(reason.contains("the audit cannot be written"), "{ready:?}");
+    assert!(reason.contains("the audit log cannot be written"), "{ready:?}");
     assert_eq!(cluster.get(0, "/v1/nodes").expect("an answer").status, 200, "reads go on");
     disk.clear();
     wait_for("the gap to be written", SOON, || {

@@ -235,7 +235,7 @@ fn cut_off(way: Way) {
     let stale = cluster.get(leader, "/v1/tokens?consistency=stale").expect("an answer");
     assert!(stale.status == 200 && stale.header("holdfast-age").is_some(), "{stale:?}");
     let known = cluster.cli(leader, &["tokens", "list", "--stale"]);
-    assert!(known.code == 0 && known.stderr.contains("others may know something newer"), "{known:?}");
+    assert!(known.code == 0 && known.stderr.contains("may have newer data"), "{known:?}");
     let lost = review.approve(&cluster, leader);
     assert!(!matches!(lost, Told::Executed(_)), "nothing is approved where nobody decides: {lost:?}");
     followed.is_read(&cluster, &[leader]);

@@ -22,7 +22,7 @@ fn clock_skew_errors_mention_clock() {
         assert!(ahead.stderr.contains(part), "{part}: {}", ahead.stderr);
     }
     let doctor = cli(&["doctor"]).stdout;
-    assert!(doctor.contains("this machine's is 3h ahead of the server's"), "{doctor}");
+    assert!(doctor.contains("this machine's clock is 3h ahead of the server's"), "{doctor}");
     // What is told from now on is counted by the server.
     cluster.cli(0, &["tokens", "create", "ci", "--role", "viewer"]).executed().expect("made");
     let since = cli(&["audit", "--since", "1h"]).executed().expect("answered").stdout;

@@ -147,7 +147,7 @@ fn rejects_removed_member_and_member_with_stale_disk() {
         cluster.cli(leader, &[&act[..], &["--explain", "--json"]].concat()).executed().expect("explained");
     let token = shown.json().expect("JSON")["token"].as_str().expect("a token").to_owned();
     let done = cluster.cli(leader, &[&act[..], &["--confirm", &token]].concat()).executed().expect("removed");
-    assert!(done.stdout.contains("no member any more"), "{done:?}");
+    assert!(done.stdout.contains("no longer a member"), "{done:?}");
     cluster.all_vote_of(&[0, 1], 2);
     cluster.launch(2).expect("a process");
     wait_for("the removed member to be refused by name", SOON, || {

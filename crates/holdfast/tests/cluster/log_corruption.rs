@@ -103,7 +103,7 @@ fn fm_cfg6_any_corrupt_record_is_repaired_from_peers() {
         wait_for("the repair", SOON, || why_not_ready(&cluster, hurt).is_none().then_some(()))
             .unwrap_or_else(|error| panic!("{error}: {}", cluster.last_words(hurt)));
         is_repaired(&cluster, hurt);
-        assert!(cluster.said(hurt).contains("what was damaged is repaired"), "{}", cluster.last_words(hurt));
+        assert!(cluster.said(hurt).contains("log repaired"), "{}", cluster.last_words(hurt));
     }
     review.ends(&cluster, &ALL);
     followed.ends(&cluster, &ALL);
@@ -129,7 +129,7 @@ fn fm_cfg6_killed_repair_resumes_and_does_not_vote_until_done() {
     cluster.start(hurt);
     wait_for("the repair to be told", SOON, || {
         let why = why_not_ready(&cluster, hurt)?;
-        (why.contains("repairs its log") && why.contains("is damaged at offset")).then_some(())
+        (why.contains("repairing its log") && why.contains("is damaged at offset")).then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", why_not_ready(&cluster, hurt)));
     cluster.kill(hurt);

@@ -262,10 +262,7 @@ fn fm_p5_promotion_without_replicas_fails_without_effect() {
     cluster.kill(2);
     let output = confirm(&cluster, 1, &promote(1), &token);
     assert_eq!(output.code, 5, "{output:?}");
-    assert!(
-        output.stderr.contains("majority is missing") || output.stdout.contains("majority is missing"),
-        "{output:?}"
-    );
+    assert!(output.stderr.contains("no quorum: ") || output.stdout.contains("no quorum: "), "{output:?}");
     assert_eq!((cluster.leader_of(&[1]), epoch(&cluster, 1)), (None, before));
     // The old authority stands: when it is back, it leads.
     cluster.start(2);
@@ -286,22 +283,23 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
         assert_eq!(output.code, 5, "{output:?}");
         words.iter().for_each(|word| assert!(output.stderr.contains(word), "{word}: {output:?}"));
     };
-    denied(&cluster, 1, &["one_authority", "the primary lives", "handover"]);
-    denied(&cluster, 0, &["is the leader now already"]);
+    denied(&cluster, 1, &["one_authority", "the leader is alive", "handover"]);
+    denied(&cluster, 0, &["is already the leader"]);
     let unknown = cluster.cli(1, &["cluster", "promote", "nobody", "--reason", "x", "--explain"]);
     assert_eq!(unknown.code, 4, "{unknown:?}");
 
     // The target does not hear the primary, and another member does: one positive sign is enough.
     // An entry that is written meanwhile has it denied for lacking that one.
     let mut output = None;
-    wait_for("a denial because the primary lives", SOON, || {
+    wait_for("a denial because the leader is alive", SOON, || {
         cluster.host(1).heal();
         settled(&cluster);
         cluster.host(1).cut_from(cluster.host(0), holdfast_testkit::net::Way::Both);
         let output =
             output.insert(cluster.cli(1, &[["cluster"].as_slice(), &promote(1), &["--explain"]].concat()));
         assert_eq!(output.code, 5, "{output:?}");
-        (output.stderr.contains("one_authority") && output.stderr.contains("the primary lives")).then_some(())
+        (output.stderr.contains("one_authority") && output.stderr.contains("the leader is alive"))
+            .then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {output:?}"));
     writable(&cluster, &[0, 2]);
@@ -310,7 +308,7 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
     // Alone: silence proves nothing.
     cluster.kill(0);
     cluster.kill(2);
-    denied(&cluster, 1, &["one_authority", "a majority is missing", "silence proves nothing"]);
+    denied(&cluster, 1, &["one_authority", "no quorum", "unreachable voters do not count"]);
     cluster.start(2);
 
     // The target lacks what the other has.

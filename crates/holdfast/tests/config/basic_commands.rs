@@ -68,7 +68,7 @@ fn inherited_value_shows_origin_and_reappears() {
     assert_eq!(server.owner("config list shop/prod log/ --json").json().as_array().map(Vec::len), Some(1));
 
     let why = server.owner("config explain shop/prod db/pool").done().out;
-    assert!(why.contains("this holds") && why.contains("hidden by a nearer one"), "{why}");
+    assert!(why.contains("in effect") && why.contains("overridden"), "{why}");
     server.owner("config unset shop/prod db/pool").done();
     assert_eq!(server.owner("config get shop/prod db/pool").done().out, "10");
     server.owner("config unset shop/prod db/pool --hide").done();
@@ -210,7 +210,7 @@ fn watcher_immediately_reports_why_stream_ended() {
     let (mut hers, mut own) = (watch("ann"), watch(OWNER));
     says(&mut hers, "port = 80");
     says(&mut own, "port = 80");
-    server.owner("members delete ann").done();
+    server.owner("users delete ann").done();
     // Lost read access is detected at the next update.
     server.owner("config set shop port=81").done();
     says(&mut hers, "note: no server serves shop any more (");

@@ -133,7 +133,7 @@ impl ConfigServer {
 
     /// A member who is logged in.
     pub fn member(&self, name: &str, role: &str) {
-        let line = ["members", "create", name, "--role", role];
+        let line = ["users", "create", name, "--role", role];
         self.run(OWNER, &line, PASSWORD.as_bytes()).done();
         self.run(name, &["login", name], PASSWORD.as_bytes()).done();
     }

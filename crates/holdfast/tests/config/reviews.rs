@@ -84,7 +84,7 @@ fn next_step_hint_follows_review_rules() {
     let change = drafted(&server.says("cid", "config draft shop a=1 --submit").done().out);
     let approve = format!("config approve {change}");
     let first = server.says("bob", &format!("{approve} --yes")).done().err;
-    assert!(first.contains(&format!("next: a reviewer says: holdfast {approve}")), "{first}");
+    assert!(first.contains(&format!("next: ask a reviewer to run: holdfast {approve}")), "{first}");
     let again = server.says("bob", &format!("{approve} --yes")).done().err;
     assert!(!again.contains("next: "), "{again}");
     server.owner("config namespaces set shop --approvals 1").done();
@@ -188,7 +188,7 @@ fn only_listed_writers_can_write_namespace() {
     assert!(row.contains("owner, ann") && row.contains("its own"), "{row}");
     assert!(!shown.contains("inherited"), "it inherits from nothing: {shown}");
     let stranger = server.owner("config namespaces create shop/eu --reviewer nobody").refused(4);
-    assert!(stranger.contains("next: holdfast members"), "{stranger}");
+    assert!(stranger.contains("next: holdfast users"), "{stranger}");
     server.owner("config namespaces set shop --reset writers").done();
     server.says("bob", "config set shop a=2").done();
 }

@@ -60,7 +60,9 @@ fn staged_release_halts_on_unhealthy_canary() {
     server.run(OWNER, &["config", "publish", "--yes", "--stages", "canary:10m;100%:10m"], b"").done();
     let paused = wait_for("the release to be paused", SOON, || {
         let shown = server.owner("config rollout show shop").done().out;
-        shown.contains("paused: 1 of 1 clients that have it are not well, as canary: ").then_some(())
+        shown
+            .contains("paused: 1 of 1 clients that have it are unhealthy, for example canary: ")
+            .then_some(())
     });
     paused.unwrap_or_else(|error| panic!("{error}: {:?}", server.owner("config clients shop")));
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), "listen one:81\n", "it stays as it was");

@@ -151,7 +151,7 @@ fn export_never_writes_through_symlink() {
     fs::remove_file(dir.join("motd")).expect("removed");
     symlink(&victim, dir.join("motd")).expect("a link");
     let refused = server.run(OWNER, &replace, b"").refused(1);
-    assert!(refused.contains("motd") && refused.contains("no link is followed"), "{refused}");
+    assert!(refused.contains("motd") && refused.contains("symlinks are not followed"), "{refused}");
     mine();
     fs::remove_file(dir.join("motd")).expect("removed");
     fs::remove_dir_all(dir.join("db")).expect("removed");

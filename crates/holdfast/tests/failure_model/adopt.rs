@@ -121,7 +121,7 @@ fn fm_b_workloads_unknown_after_restore_run_until_adopted() {
     assert_eq!(status["converged"], false, "{status}");
     assert!(status["why"].to_string().contains("cluster adopt"), "{status}");
     let nodes = app.cli(&["nodes", "list"]);
-    assert!(nodes.stderr.contains("which is another log than this one"), "{nodes:?}");
+    assert!(nodes.stderr.contains("which is from another log"), "{nodes:?}");
     // A plain write is written, and waits.
     let scaled = app.cli(&["scale", "web=3", "--app", "demo", "--no-wait"]);
     assert_eq!(scaled.code, 0, "{scaled:?}");

@@ -177,14 +177,16 @@ fn fm_l1_doctor_reports_unreachable_address_family() -> Outcome {
     let dns = name_server(hosts, &format!("{four}{six}"))?;
     let reached = |at: &str| format!("edge h0 at {at}:443 is reachable from here and from the server");
     let (by_four, by_six) = (reached("10.77.0.1"), reached(&format!("[{own}]")));
-    let output =
-        says(hosts, &[&by_four, &by_six, &format!("ok         dns       {HOST} leads to 10.77.0.1, {own}")])?;
-    assert!(!output.contains("cannot get in"), "{output}");
+    let output = says(
+        hosts,
+        &[&by_four, &by_six, &format!("ok         dns       {HOST} resolves to 10.77.0.1, {own}")],
+    )?;
+    assert!(!output.contains("cannot connect"), "{output}");
 
     hosts
         .host(0)
         .nft(&format!("add rule inet cut in ip6 saddr {client} tcp dport 443 reject with tcp reset"));
-    let blocked = format!("IPv6 clients cannot get in through edge h0 at [{own}]:443");
+    let blocked = format!("IPv6 clients cannot connect through edge h0 at [{own}]:443");
     says(hosts, &[&by_four, &blocked, "the server reaches it, so a firewall or NAT in between blocks it"])?;
     hosts.heal();
     for cut in
@@ -197,16 +199,16 @@ fn fm_l1_doctor_reports_unreachable_address_family() -> Outcome {
 
     apply(hosts, "[network]\nipv4 = false")?;
     wait_zone(hosts, &six)?;
-    assert!(hosts.cli(&["dns"])?.stderr.contains("clients without IPv6 cannot get in"));
-    says(hosts, &["has an A record for 10.77.0.1, although its environment says ipv4 = false"])?;
+    assert!(hosts.cli(&["dns"])?.stderr.contains("clients without IPv6 cannot connect"));
+    says(hosts, &["has an A record for 10.77.0.1, although its environment sets ipv4 = false"])?;
     dns.kill_hard();
     let _dns = name_server(hosts, &six)?;
-    says(hosts, &[&by_six, &format!("{HOST} leads to {own}\n"), "IPv4-only clients cannot get in"])?;
+    says(hosts, &[&by_six, &format!("{HOST} resolves to {own}\n"), "IPv4-only clients cannot connect"])?;
 
     // The recovery: the environment asks for IPv4 again, and the record is missing until it is set.
     apply(hosts, "[network]\nipv4 = true")?;
     wait_zone(hosts, &format!("{four}{six}"))?;
-    says(hosts, &["has no A record for 10.77.0.1: IPv4-only clients cannot get in"]).map(drop)
+    says(hosts, &["has no A record for 10.77.0.1: IPv4-only clients cannot connect"]).map(drop)
 }
 
 #[test]
@@ -226,19 +228,20 @@ fn fm_l2_doctor_reports_wrong_and_missing_dns_records() -> Outcome {
     assert_eq!(hosts.node(0)?["instances"], serde_json::json!({ "demo/prod/web": 1 }));
 
     let dns = name_server(hosts, "")?;
-    says(hosts, &[&format!("{HOST} has no A or AAAA record: no client can get in")])?;
+    says(hosts, &[&format!("{HOST} has no A or AAAA record: no client can connect")])?;
     dns.kill_hard();
     let dns = name_server(hosts, &[record("A", "10.77.0.1"), record("A", "192.0.2.7")].concat())?;
     let wrong = [
-        "leads to 192.0.2.7, which is no edge of this cluster: IPv4 clients that try it cannot get in",
+        "resolves to 192.0.2.7, which is not an edge of this cluster: IPv4 clients that try it \
+         cannot connect",
         "has no A record for 10.77.0.2: that edge gets none of its clients",
-        "IPv6-only clients cannot get in",
+        "IPv6-only clients cannot connect",
     ];
     says(hosts, &wrong)?;
     dns.kill_hard();
 
     let _dns = name_server(hosts, &zone)?;
-    let right = format!("ok         dns       {HOST} leads to 10.77.0.1, 10.77.0.2, {}", SIX[0]);
+    let right = format!("ok         dns       {HOST} resolves to 10.77.0.1, 10.77.0.2, {}", SIX[0]);
     says(hosts, &[&right, "edge h1 at 10.77.0.2:443 is reachable from here and from the server"])?;
     for cut in cuts("udp sport 53", "udp dport 53") {
         hosts.host(0).nft(&cut);

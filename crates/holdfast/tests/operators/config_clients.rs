@@ -620,11 +620,11 @@ fn corrupt_cache_is_not_served_and_errors_are_reported() {
         std::fs::write(&copy, damaged).expect("damaged");
     }
     let refused = render(&cluster, &cache, &["--to", &to]);
-    assert!(refused.code == 6 && refused.stderr.contains("its checksum is another"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("checksum mismatch"), "{refused:?}");
     assert_eq!(std::fs::read_to_string(&file).expect("it is left alone"), "N=1\n");
     let read = read_in_python(&cluster, &other);
     assert_eq!(read.stdout, "False None 8 None\n", "{read:?}");
-    assert!(read.stderr.contains("its checksum is another"), "{read:?}");
+    assert!(read.stderr.contains("checksum mismatch"), "{read:?}");
 }
 
 #[test]

@@ -363,9 +363,9 @@ fn line(trial: Trial, image: &str, prepared: &str) -> Vec<String> {
         Verb::MemberSecret => &["cluster", "join-token"],
         Verb::DrainNode => &["nodes", "drain", NODE],
         Verb::ActivateNode => &["nodes", "activate", NODE],
-        Verb::AddMember => &["members", "create", &newcomer(trial), "--role", "viewer"],
-        Verb::SetMember => &["members", "set", "stays", "--role", "viewer"],
-        Verb::RemoveMember => &["members", "delete", &newcomer(trial)],
+        Verb::AddMember => &["users", "create", &newcomer(trial), "--role", "viewer"],
+        Verb::SetMember => &["users", "set", "stays", "--role", "viewer"],
+        Verb::RemoveMember => &["users", "delete", &newcomer(trial)],
         Verb::Service => &["tokens", "create", "ci", "--role", "operator", "--service", "--scope", SCOPE],
         Verb::Apply => &["apply", "--yes"],
         Verb::DeleteApp => &["apps", "delete", &app, "--confirm", prepared],
@@ -618,7 +618,7 @@ fn fm_o5_failed_connect_reports_not_executed() {
     let output = cluster.cli(&["tokens", "revoke", &token, "--server", &to, "--request-id", &id, "--json"]);
     let problem: Problem = serde_json::from_str(output.stderr.trim()).expect("a problem");
     assert_eq!((output.code, problem.hint), (6, Some(format!("holdfast requests show {id}"))), "{output:?}");
-    assert!(problem.detail.contains("an earlier sending"), "{output:?}");
+    assert!(problem.detail.contains("an earlier attempt"), "{output:?}");
 }
 
 /// A listener with a full backlog that never accepts.

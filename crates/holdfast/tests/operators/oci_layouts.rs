@@ -34,8 +34,7 @@ fn developer_can_use_only_world_accessible_layouts() {
     plan(&cluster, cluster.token(), &image).executed().expect("an operator names any");
     let none = image.replace("image:v1", "none");
     for image in [&image, &none] {
-        let output =
-            refused(plan(&cluster, &developer, image), "that every user of the server's machine can enter");
+        let output = refused(plan(&cluster, &developer, image), "not accessible to all users on the server");
         assert!(!output.contains("sha256"), "{output}");
     }
     fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).expect("set");
@@ -68,12 +67,12 @@ fn reads_only_files_belonging_to_layout() {
     for to in [secret.as_path(), Path::new("../../../secret")] {
         fs::remove_file(&blob).expect("removed");
         symlink(to, &blob).expect("a link");
-        let output = try_it(&image, "is a link that leads out of it");
+        let output = try_it(&image, "is a link to outside the layout");
         // SHA-256 of what it leads to, which tells a short secret.
         assert!(!output.contains("f52fbd32b2b3b86f"), "{output}");
     }
     fs::remove_file(&blob).expect("removed");
     let made = std::process::Command::new("mkfifo").arg(&blob).status().expect("mkfifo");
     assert!(made.success());
-    try_it(&image, "is no regular file");
+    try_it(&image, "is not a regular file");
 }

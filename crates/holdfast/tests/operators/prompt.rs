@@ -146,7 +146,7 @@ fn fm_o7_interrupt_at_prompt_changes_nothing() {
     let mut seat = remove(&cluster, &proxy, id);
     seat.shows("Type yes to");
     seat.types("yes\n");
-    assert_eq!(seat.ends("is no member any more"), 0);
+    assert_eq!(seat.ends("is no longer a member"), 0);
     assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
 }
 

@@ -102,10 +102,10 @@ fn follower_shows_leader_leases_or_unknown() {
     };
     for command in ["status", "explain", "nodes"] {
         let is_known =
-            || !["unknown", "not been heard of", "never"].iter().any(|it| say(&[command]).contains(it));
+            || !["unknown", "not reported yet", "never"].iter().any(|it| say(&[command]).contains(it));
         wait_for(command, LONG, || is_known().then_some(())).expect("the leader answers");
         let own = say(&[command, "--stale"]);
-        assert!(own.contains("only the leader knows") && !own.contains("not been heard of"), "{own}");
+        assert!(own.contains("only the leader knows") && !own.contains("not reported yet"), "{own}");
     }
 }
 

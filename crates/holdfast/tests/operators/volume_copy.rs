@@ -101,6 +101,6 @@ fn volume_copy_works_through_any_server() {
         assert_eq!(into(at, "a file"), Ok(()), "server {at}");
         assert_eq!(into(at, "another"), Err(Some(Code::VolumeFailed)));
         assert_eq!(into(at, "broken"), Err(Some(Code::UnknownOutcome)));
-        assert!(out(at, "broken").is_err_and(|why| why.contains("broke off")));
+        assert!(out(at, "broken").is_err_and(|why| why.contains("ended unexpectedly")));
     }
 }

@@ -293,7 +293,7 @@ fn fm_b_drill_without_space_is_reported_and_fills_no_disk() {
     fs::create_dir(&scratch).expect("made");
     let small = Small::mount(&scratch);
     fixture.start_with("data", &flags(&["--backup-every", "1h", "--backup-scratch", "scratch"]));
-    fixture.until_fails("drill", "a drill leaves 256Mi");
+    fixture.until_fails("drill", "a drill must leave 256Mi");
     fixture.write("goes-on");
     assert!(!scratch.join("holdfast-drill").exists(), "nothing is left there");
     assert!(event(&fixture.backups(), "last") > 0, "the backup is as good as before");
@@ -311,11 +311,11 @@ fn invalid_backup_settings_are_reported_at_startup() {
     let nokey = ["--backup-to", "backups", "--backup-key-file", "nokey"];
     start(&nokey).refused(2, &["cannot read the key from nokey", "openssl"]);
     let place = ["--backup-to", "ftp://x/y", "--backup-key-file", "key"];
-    start(&place).refused(2, &["--backup-to ftp://x/y", "no place for backups"]);
+    start(&place).refused(2, &["--backup-to ftp://x/y", "invalid backup destination"]);
     let often = ["--backup-to", "backups", "--backup-key-file", "key", "--backup-every", "1ms"];
     start(&often).refused(2, &["1ms is too often"]);
     start(&["--backup-key-file", "key"]).refused(2, &["--backup-to"]);
     fs::write(fixture.path("server.toml"), "backup-to = \"backups\"\nbackup-kep = 3\n").expect("written");
-    start(&["--config", "server.toml"]).refused(2, &["server.toml: `backup-kep` is no flag of `server`"]);
+    start(&["--config", "server.toml"]).refused(2, &["server.toml: `backup-kep` is not a flag of `server`"]);
     assert!(!fixture.path("data/log").exists(), "no log was begun");
 }

@@ -25,14 +25,14 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     rotation.run("compress");
     wait_for("a line about the file", SOON, || {
         let lost = cluster.cli(0, &["audit", "--type", "lost"]).stdout;
-        lost.contains("was moved, deleted or cut short").then_some(())
+        lost.contains("was moved, deleted or truncated").then_some(())
     })
     .expect("it is noticed while nothing is attempted");
     denied(&cluster, 2);
     rotation.run("copytruncate");
     denied(&cluster, 2);
     let output = page.says("look", &At(&cluster, 0), &[]);
-    assert!(output.contains("none is missing") && output.contains("as it was written"), "{output}");
+    assert!(output.contains("none is missing") && output.contains("intact"), "{output}");
     wait_for("both to be counted", SOON, || {
         let figures =
             cluster.program(0, "curl").args(["--silent", "http://127.0.0.1:7070/metrics"]).output().ok()?;
@@ -54,9 +54,9 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     let (data, aside) = (data.display().to_string(), cluster.dir().join("aside").display().to_string());
     let words = [("DATA", &*data), ("NAME", name.expect("a name")), ("ASIDE", &*aside)];
     let doctor = cluster.cli(0, &["doctor"]).stdout;
-    assert!(doctor.contains("lines of the audit are missing"), "{doctor}");
+    assert!(doctor.contains("lines of the audit journal are missing"), "{doctor}");
     let back = page.says("back", &At(&cluster, 0), &words);
-    assert!(back.contains("as it was written"), "{back}");
+    assert!(back.contains("intact"), "{back}");
 
     // Without a copy: what is left is moved away.
     fs::remove_file(Path::new(&data).join("audit").join(words[1].1)).expect("removed");
@@ -68,7 +68,7 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     .expect("with the next line");
     page.walk("without", &At(&cluster, 0), &words);
     let over = page.says("over", &At(&cluster, 0), &words);
-    assert!(over.contains("as it was written"), "{over}");
+    assert!(over.contains("intact"), "{over}");
 }
 
 /// `logrotate` as people set it up for a folder of logs.

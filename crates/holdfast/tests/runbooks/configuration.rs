@@ -64,7 +64,7 @@ fn runbook_lowered_review_requirements() {
     let mut page = Page::read("reviews-lowered");
     let words = [("NAMESPACE", "shop")];
     let looked = page.says("look", &At(&cluster, 0), &words);
-    assert!(looked.contains("changed namespace shop: less is reviewed there than before"), "{looked}");
+    assert!(looked.contains("changed namespace shop: its review rules are now less strict"), "{looked}");
     let since = page.says("since", &At(&cluster, 0), &words);
     assert!(since.contains("direct") && since.contains("quickly"), "{since}");
     page.walk("again", &At(&cluster, 0), &words);
@@ -99,7 +99,7 @@ fn runbooks_release_rejected_by_clients() {
     })
     .expect("by itself");
     let looked = paused.says("look", &At(&cluster, 0), &words);
-    assert!(looked.contains("paused: 1 of 1 clients that have it are not well"), "{looked}");
+    assert!(looked.contains("paused: 1 of 1 clients that have it are unhealthy"), "{looked}");
     paused.walk("on", &At(&cluster, 0), &words);
     assert!(!paused.says("over", &At(&cluster, 0), &words).contains("paused"));
     paused.walk("back", &At(&cluster, 0), &words);

@@ -216,7 +216,7 @@ fn runbook_unwritable_audit_log() {
     })
     .expect("it is noticed");
     let looked = page.says("look", &At(&cluster, 0), &words);
-    assert!(looked.contains("the audit cannot be written, and guarded acts are refused"), "{looked}");
+    assert!(looked.contains("the audit log cannot be written, and guarded actions are refused"), "{looked}");
     disk.clear();
     wait_for("the gap to be written", SOON, || {
         page.says("space", &At(&cluster, 0), &words).contains("attempts between").then_some(())
@@ -235,7 +235,7 @@ fn runbook_unwritable_audit_log() {
     cluster.start(0);
     denied(&cluster);
     let over = page.says("over", &At(&cluster, 0), &words);
-    assert!(over.contains("1-1") && over.contains("as it was written"), "{over}");
+    assert!(over.contains("1-1") && over.contains("intact"), "{over}");
     assert!(Path::new(&aside).join("journal").exists());
 }
 

@@ -138,7 +138,7 @@ fn a_clock_is_wrong(cluster: &mut Cluster) {
     // It learns of that by its own health checks.
     wait_for("the member to say so", SOON, || {
         let ready = cluster.get(1, "/health/ready").ok().filter(|answer| answer.status == 200)?;
-        ready.body["reason"].as_str()?.contains("so it does not lead").then_some(())
+        ready.body["reason"].as_str()?.contains("so it cannot lead").then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.get(1, "/health/ready")));
     page.walk("machine", &At(cluster, 1), &[]);

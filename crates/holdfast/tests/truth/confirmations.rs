@@ -143,7 +143,7 @@ fn lost_action_response_is_unknown_and_not_retried() {
     let output = holdfast(&fake.url, &remove);
     assert_eq!(
         (output.code, output.out.as_str()),
-        (0, "the log says: executed (event 42)\n"),
+        (0, "confirmed by the log: executed (event 42)\n"),
         "{}",
         output.err
     );

@@ -226,7 +226,7 @@ fn lost_response_is_looked_up_and_not_retried() {
     let fake = losing(executed());
     let output = scale(&fake.url);
     assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.err.contains("the log says: executed at event 42"), "{}", output.err);
+    assert!(output.err.contains("confirmed by the log: executed at event 42"), "{}", output.err);
     assert!(output.out.contains("event 42 (scale.set)"), "{}", output.out);
     assert_eq!(fake.writes().len(), 1);
 
@@ -612,7 +612,7 @@ fn no_op_apply_and_invalid_manifest_send_nothing() {
     let (_dir, path) = manifest();
     let output = holdfast(&fake.url, &["apply", "-f", &path]);
     assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains("nothing to change"), "{}", output.out);
+    assert!(output.out.contains("no changes"), "{}", output.out);
     assert!(fake.writes().is_empty());
 
     let (dir, path) = manifest();
@@ -699,7 +699,7 @@ fn apply_reports_outcome_of_rollout_in_progress() {
     assert_eq!(output.code, 7, "{}", output.err);
     let output = run("failed", &["--no-wait"]);
     assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains("nothing to change"), "{}", output.out);
+    assert!(output.out.contains("no changes"), "{}", output.out);
 }
 
 #[test]
@@ -772,5 +772,5 @@ fn explain_reports_converged_process_or_not_found() {
     assert_eq!((output.code, output.out.as_str()), (0, "web: as declared, 2 of 2 ready\n"), "{}", output.err);
     let output = holdfast(&fake.url, &["explain", "wbe"]);
     assert_eq!(output.code, 4, "{}", output.err);
-    assert!(output.err.contains("nothing in shop/prod is called \"wbe\"; it has web"), "{}", output.err);
+    assert!(output.err.contains("no process, instance or route \"wbe\"; available: web"), "{}", output.err);
 }

@@ -30,7 +30,7 @@ fn offline_fence_is_written_after_confirmation() {
     let fence = ["cluster", "fence", "--data-dir", place, "--reason", "cut off"];
     let only = holdfast(NOWHERE, &[&fence[..], &["--explain"]].concat());
     assert_eq!(only.code, 0, "{}", only.err);
-    assert!(only.out.contains("sequence nothing") && only.out.contains("durable here"), "{}", only.out);
+    assert!(only.out.contains("from sequencing") && only.out.contains("durable here"), "{}", only.out);
 
     let unconfirmed = holdfast(NOWHERE, &[&fence[..], &["--yes"]].concat());
     assert_eq!(unconfirmed.code, 5, "{}", unconfirmed.err);

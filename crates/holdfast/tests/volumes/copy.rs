@@ -72,7 +72,7 @@ fn archives_pass_whole_or_fail(cluster: &VolumeCluster) -> Outcome {
         let ran = copy.wait_with_output().expect("it ends");
         let stderr = String::from_utf8_lossy(&ran.stderr);
         assert_eq!(
-            (ran.status.success(), stderr.contains("ends too early")),
+            (ran.status.success(), stderr.contains("unexpected end of archive")),
             (is_whole, !is_whole),
             "{stderr}"
         );

@@ -140,10 +140,10 @@ impl Start {
         }
         let ended = raft.shutdown().await;
         if let Err(error) = &ended {
-            tracing::error!(%error, "consensus ended badly");
+            tracing::error!(%error, "consensus shut down with an error");
         }
         if by_itself {
-            log.fail("consensus has stopped by itself");
+            log.fail("consensus stopped unexpectedly");
         }
     }
 
@@ -438,7 +438,7 @@ impl FitnessMonitor {
                 continue;
             }
             if std::mem::replace(&mut reported, unfit) != unfit {
-                tracing::warn!(why = %unfit, "this node should not lead, and looks for one that takes the lead");
+                tracing::warn!(why = %unfit, "this node is unfit to lead; looking for a new leader");
             }
             if !log.yield_lead(unfit).await {
                 tokio::time::sleep(UNFIT_REST).await;

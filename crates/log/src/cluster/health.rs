@@ -73,7 +73,7 @@ impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let known = Self::WORDS.into_iter().filter(|(one, _)| self.has(*one));
         let known: Vec<_> = known.map(|(_, words)| words).collect();
-        f.write_str(if known.is_empty() { "its release knows why" } else { "" })?;
+        f.write_str(if known.is_empty() { "unknown reason" } else { "" })?;
         f.write_str(&known.join("; "))
     }
 }

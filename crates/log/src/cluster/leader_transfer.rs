@@ -299,10 +299,10 @@ impl ClusterLog {
             let timeout = 4 * self.0.rpc_timeout;
             match self.give(to, words.as_bytes(), timeout, in_flight).await {
                 Ok(_) => {
-                    tracing::warn!(%to, %why, "gave the lead away");
+                    tracing::warn!(%to, %why, "leadership transferred");
                     return true;
                 }
-                Err(error) => tracing::warn!(%to, %error, "cannot give the lead away"),
+                Err(error) => tracing::warn!(%to, %error, "cannot transfer leadership"),
             }
         }
         false

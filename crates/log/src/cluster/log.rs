@@ -106,10 +106,10 @@ pub enum OpenClusterError {
     #[error(transparent)]
     LogStopped(#[from] LogStopped),
     /// The consensus thread could not be started.
-    #[error("cannot start the thread of consensus")]
+    #[error("cannot start the consensus thread")]
     Thread(#[source] io::Error),
     /// openraft rejected the log or the options.
-    #[error("consensus does not start: {why}")]
+    #[error("cannot start consensus: {why}")]
     Consensus {
         /// Its error.
         why: String,
@@ -470,7 +470,7 @@ impl ClusterLog {
         let sender = reason.as_ref().filter(|reason| reason.holds()).and_then(|reason| reason.sender);
         match self.0.failover {
             Failover::Operator if sender != Some(from) => {
-                Err(format!("node {from} has not said why it hands the lead over"))
+                Err(format!("node {from} gave no reason for the leadership transfer"))
             }
             _ => Ok(()),
         }
@@ -544,7 +544,7 @@ impl ClusterLog {
 }
 
 pub(super) fn describe(leader: Option<NodeId>) -> String {
-    leader.map_or_else(|| "no node is known to lead".to_owned(), |leader| format!("node {leader} leads"))
+    leader.map_or_else(|| "no known leader".to_owned(), |leader| format!("node {leader} leads"))
 }
 
 impl Inner {
@@ -565,7 +565,7 @@ impl Inner {
         if let Some(thread) = thread
             && !thread.join()
         {
-            tracing::error!("the thread of consensus ended in a panic");
+            tracing::error!("the consensus thread panicked");
         }
         self.log.close();
     }

@@ -70,7 +70,7 @@ pub struct Joined {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// Removing the last voter would stop the cluster for good.
-    #[error("node {node} is the last voter, and a cluster cannot be without one")]
+    #[error("node {node} is the last voter; a cluster needs at least one")]
     LastVoter {
         /// The voter.
         node: NodeId,

@@ -67,7 +67,8 @@ pub enum PreVote {
 pub enum Denied {
     /// `one_authority`: too few voters would vote for this node. A silent voter does not count.
     #[error(
-        "a majority is missing: {promised} of {voters} voters would vote for it, and {needed} must; silence proves nothing"
+        "no quorum: {promised} of {voters} voters would vote for this node, {needed} required; unreachable \
+         voters do not count"
     )]
     MajorityMissing {
         /// How many would.
@@ -78,7 +79,7 @@ pub enum Denied {
         needed: usize,
     },
     /// `one_authority`: the leader answered, or a voter has contact to it.
-    #[error("the primary lives: {by} says so; use a handover")]
+    #[error("the leader is alive, according to {by}; use a handover")]
     PrimaryAlive {
         /// The node that reported it.
         by: NodeId,
@@ -100,13 +101,13 @@ pub enum Denied {
         by: NodeId,
     },
     /// `one_authority`: this node is fenced.
-    #[error("this node is fenced until another one sequences")]
+    #[error("this node is fenced until another node becomes the leader")]
     Fenced,
     /// Only voters can be elected.
-    #[error("this node does not vote")]
+    #[error("this node is not a voter")]
     NotAVoter,
     /// There is nothing to do.
-    #[error("this member is the leader now already")]
+    #[error("this member is already the leader")]
     IsPrimary,
 }
 

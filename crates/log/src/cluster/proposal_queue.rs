@@ -109,7 +109,9 @@ impl ProposalQueue {
     /// Sets the authority. Queued appends of an earlier one are refused.
     pub(super) fn hold(&mut self, held: Option<(Authority, Leader)>) -> Answers {
         self.authority = held;
-        self.refuse(&AppendError::NoAuthority { why: "the authority ended before it was proposed".into() })
+        self.refuse(&AppendError::NoAuthority {
+            why: "leadership was lost before the write was proposed".into(),
+        })
     }
 
     /// Refuses all further appends.
@@ -151,7 +153,9 @@ impl ProposalQueue {
             return Err(AppendError::NoAuthority { why: other() });
         }
         if let Some(to) = self.handing {
-            return Err(AppendError::NoAuthority { why: format!("it is being handed to node {to}") });
+            return Err(AppendError::NoAuthority {
+                why: format!("leadership is being transferred to node {to}"),
+            });
         }
         if self.in_flight == 0 {
             self.sent = head();
@@ -223,7 +227,7 @@ pub(super) fn hand_over(gate: &Arc<Mutex<ProposalQueue>>, raft: &Raft<TypeConfig
         match tokio::task::coop::unconstrained(request).now_or_never() {
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::error!(%error, "consensus has stopped"),
-            None => tracing::error!("consensus took no request"),
+            None => tracing::error!("consensus did not accept the request"),
         }
         lock(gate).sending = false;
     }
@@ -273,7 +277,7 @@ impl Owed {
                 Ok(_) => Answers(Vec::new()),
                 Err(AppendError::HeadMoved { head }) => gate.refuse(&AppendError::HeadMoved { head: *head }),
                 Err(_) => gate.refuse(&AppendError::NoAuthority {
-                    why: "what was appended before it was not written here".into(),
+                    why: "an earlier append was not written on this node".into(),
                 }),
             };
             (parts, behind)

@@ -254,7 +254,7 @@ impl RaftLogStorage<TypeConfig> for RaftStorage {
         let mut raw = Vec::new();
         for entry in entries {
             if from_raft_index(entry.id.index) != next {
-                return Err(broken(format!("entry {} was given where {next} must follow", entry.id)));
+                return Err(broken(format!("unexpected entry {}: expected {next}", entry.id)));
             }
             next = next.next();
             raw.push(entry.to_raw().map_err(broken)?);
@@ -282,7 +282,7 @@ impl RaftLogStorage<TypeConfig> for RaftStorage {
 
     async fn purge(&mut self, id: LogId<Leader>) -> Result<(), io::Error> {
         // openraft purges only after a snapshot, and there are none.
-        Err(broken(format!("asked to forget entries up to {id}, which are for ever")))
+        Err(broken(format!("cannot purge entries up to {id}: the log is never purged")))
     }
 }
 
@@ -340,7 +340,7 @@ impl StateMachine {
         let log = Arc::clone(&self.log);
         match holdfast_rt::blocking(move || log.note_committed()).await.map_err(broken)? {
             Err(error) if error.is_no_space() => {
-                tracing::warn!(%error, "how far the log is committed could not be noted");
+                tracing::warn!(%error, "cannot save the commit index");
                 Ok(())
             }
             result => result.map_err(broken),
@@ -417,7 +417,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMetaOf<TypeConfig>,
         _data: Self::SnapshotData,
     ) -> Result<(), io::Error> {
-        Err(broken("snapshots do not travel between members; entries do"))
+        Err(broken("snapshot transfer is not supported; members replicate entries"))
     }
 
     async fn get_current_snapshot(

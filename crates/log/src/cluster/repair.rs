@@ -89,13 +89,13 @@ pub trait Others: Send + Sync {
 #[derive(Debug, thiserror::Error)]
 pub enum NotRepaired {
     /// There is no other member.
-    #[error("{what}; and no other member is known that could give back what is lost")]
+    #[error("{what}; there is no other member to repair it from")]
     Alone {
         /// The damage.
         what: String,
     },
     /// No member answered.
-    #[error("{what}; and no other member answered within {}: {why}", REPAIR_NO_PEER_TIMEOUT)]
+    #[error("{what}; no other member answered within {}: {why}", REPAIR_NO_PEER_TIMEOUT)]
     NoAnswer {
         /// The damage.
         what: String,
@@ -103,7 +103,7 @@ pub enum NotRepaired {
         why: String,
     },
     /// The repair is not possible.
-    #[error("{what}; and it cannot be repaired")]
+    #[error("{what}; it cannot be repaired")]
     Failed {
         /// The damage.
         what: String,
@@ -115,7 +115,7 @@ pub enum NotRepaired {
     #[error(transparent)]
     Unread(RepairError),
     /// More parts are damaged than are repaired in one start.
-    #[error("more than {} places of the log are damaged; look at the disk", REPAIR_REGIONS_MAX)]
+    #[error("more than {} regions of the log are damaged; check the disk", REPAIR_REGIONS_MAX)]
     Endless {
         /// The log directory.
         dir: PathBuf,
@@ -176,11 +176,12 @@ pub(super) async fn repair_within(
         }
         Failpoint::RepairBegun.reached();
         others.tell(&what);
-        tracing::warn!(%what, members = known.len(), "a damaged record: what is lost is asked for");
+        tracing::warn!(%what, members = known.len(),
+            "damaged record; fetching the lost entries from other members");
         let scene = RepairRun { others, known, what: what.clone(), waits: *waits };
         let done = scene.put_back(work).await?;
         tracing::warn!(%what, first = %done.entries.0, last = %done.entries.1, kept = ?done.kept,
-            "what was damaged is repaired; the damaged files are kept");
+            "log repaired; the damaged files are kept");
         repaired.push(done);
     }
     Err(NotRepaired::Endless { dir: dir.into() })
@@ -247,7 +248,7 @@ impl RepairRun<'_> {
             if heard.at.elapsed() >= self.waits.alone {
                 return Err(NotRepaired::NoAnswer { what: self.what.clone(), why: heard.text() });
             }
-            self.others.tell(&format!("{}; what is lost is asked for: {}", self.what, heard.text()));
+            self.others.tell(&format!("{}; requesting the lost entries: {}", self.what, heard.text()));
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(limits::PEER_RETRY_MAX.into());
         }
@@ -285,7 +286,7 @@ impl RepairRun<'_> {
             match self.fetch(work, *node, &end, heard).await? {
                 Fetched::All => return Ok(true),
                 Fetched::Differs => {
-                    heard.note(*node, Ok("it has another history there"));
+                    heard.note(*node, Ok("its log has diverged"));
                     differ += 1;
                 }
                 Fetched::Not(why) => {
@@ -296,7 +297,7 @@ impl RepairRun<'_> {
         if differ == self.known.len() && work.give_up_what_follows()? {
             tracing::warn!(
                 what = self.what,
-                "no member has what stands behind the damage: it was never committed"
+                "no member has the entries after the damage: they were never committed"
             );
         }
         Ok(false)
@@ -316,7 +317,7 @@ impl RepairRun<'_> {
                     let end = end.try_into().ok().map(|end| Head::from_bytes(&end));
                     found = found.or(end.map(|end| (node, end)));
                 }
-                Ok(_) => heard.note(node, Ok("its answer is none")),
+                Ok(_) => heard.note(node, Ok("unexpected response")),
                 Err(error) => heard.note(node, Err(&error)),
             }
         }
@@ -341,7 +342,7 @@ impl RepairRun<'_> {
                     (true, _) => Ok(Fetched::All),
                     (false, true) => {
                         work.start_over()?;
-                        Ok(Fetched::Not("it gave what does not end as it must".into()))
+                        Ok(Fetched::Not("its entries do not end at the expected entry".into()))
                     }
                     (false, false) => Ok(Fetched::Differs),
                 };
@@ -353,7 +354,7 @@ impl RepairRun<'_> {
                 Ok(Answer::Entries(entries)) if !entries.is_empty() => {
                     match work.take(Bytes::from(entries)) {
                         Ok(()) => self.others.tell(&format!(
-                            "{}; entry {} of {} is back",
+                            "{}; recovered entry {} of {}",
                             self.what,
                             work.head().index,
                             goal.index
@@ -368,8 +369,8 @@ impl RepairRun<'_> {
                 // The fetched entries may have been truncated everywhere since.
                 Ok(Answer::Differs) if begun => work.start_over()?,
                 Ok(Answer::Differs) => return Ok(Fetched::Differs),
-                Ok(Answer::Short) => return Ok(Fetched::Not("it has not so much".into())),
-                Ok(_) => return Ok(Fetched::Not("its answer is none".into())),
+                Ok(Answer::Short) => return Ok(Fetched::Not("its log is too short".into())),
+                Ok(_) => return Ok(Fetched::Not("unexpected response".into())),
                 Err(error) => return Ok(Fetched::Not(error.to_string())),
             }
         }
@@ -391,7 +392,7 @@ impl ClusterLog {
             }
             Question::Entries { after, until } => {
                 let after: [u8; Head::BYTES] =
-                    after.try_into().map_err(|_| "a head of another length".to_owned())?;
+                    after.try_into().map_err(|_| "invalid log head length".to_owned())?;
                 let (log, after) = (self.clone(), Head::from_bytes(&after));
                 let read = holdfast_rt::blocking(move || {
                     let log = &log.0.log;

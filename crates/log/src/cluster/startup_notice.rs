@@ -68,7 +68,7 @@ impl StartNotice {
     fn not_taken(&mut self, by: NodeId, error: TransportError) {
         let TransportError::Refused(why) = error else { return };
         if self.reasons.get(&by) != Some(&why) {
-            tracing::warn!(%by, why, "another member does not take the greeting of this one yet");
+            tracing::warn!(%by, why, "another member has not accepted this member's startup notice yet");
             self.reasons.insert(by, why);
         }
     }

@@ -164,13 +164,13 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
         Some(&VERSION) => {}
         Some(version) => {
             return refused(format!(
-                "messages of version {version}, and this member speaks version {VERSION}"
+                "unsupported message version {version}: this member uses version {VERSION}"
             ));
         }
-        None => return refused("a message without a byte".into()),
+        None => return refused("empty message".into()),
     }
     let Some(header) = bytes.get(..HEADER) else {
-        return refused("a message that is shorter than its header".into());
+        return refused("truncated message header".into());
     };
     let sender = Message::sender(header).expect("it has a header");
     let number = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
@@ -213,7 +213,7 @@ async fn obey_refusal(log: &Arc<MemberLog>, by: NodeId, body: &[u8]) -> NotHeard
     if log.incarnations().own() != (Incarnation { count, nonce }) {
         return TransportError::Refused(why).into();
     }
-    tracing::error!(%by, why, "another member refuses this one");
+    tracing::error!(%by, why, "rejected by another member");
     let (log, reason) = (Arc::clone(log), why.clone());
     let _ends_anyway = holdfast_rt::blocking(move || log.refused(&reason)).await;
     NotHeard::Refused(why)
@@ -242,9 +242,10 @@ pub(super) async fn heard_from<T: DeserializeOwned>(
     match open(log, bytes).await? {
         (ANSWER, sender, body) if sender == from => Ok(content(&body)?),
         (REFUSAL, sender, body) if sender == from => Err(obey_refusal(log, from, &body).await),
-        (_, sender, _) => {
-            Err(TransportError::Refused(format!("node {sender} answers in place of {from}")).into())
-        }
+        (_, sender, _) => Err(TransportError::Refused(format!(
+            "expected a response from node {from}, got one from node {sender}"
+        ))
+        .into()),
     }
 }
 
@@ -291,7 +292,7 @@ impl Transport for Alone {
         _message: Bytes,
         _timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let why = "this node was started without a way to other members";
+        let why = "this node was started without a peer transport";
         Box::pin(std::future::ready(Err(TransportError::Unreachable(why.into()))))
     }
 }
@@ -429,7 +430,7 @@ impl RaftNetworkV2<TypeConfig> for Way {
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let error = io::Error::other("snapshots do not travel between members; entries do");
+        let error = io::Error::other("snapshot transfer is not supported; members replicate entries");
         Err(StreamingError::Unreachable(Unreachable::new(&error)))
     }
 

@@ -234,7 +234,7 @@ pub fn encode_members(members: &Membership<NodeId, Member>) -> Bytes {
 /// It is of a later version, or not one at all.
 pub fn decode_members(bytes: &[u8]) -> Result<Membership<NodeId, Member>, String> {
     let Some((&MEMBERSHIP, body)) = bytes.split_first() else {
-        return Err("the members are written in a form that this program does not know".into());
+        return Err("unsupported membership format".into());
     };
     let stored: StoredMembers = postcard::from_bytes(body).map_err(|error| error.to_string())?;
     Membership::new(stored.voters, stored.nodes).map_err(|error| error.to_string())
@@ -251,7 +251,7 @@ impl LogEntry {
             EntryPayload::Membership(members) => (Kind::Membership, encode_members(members)),
             EntryPayload::Normal(data) => {
                 let kind = Kind::from_code(data.code).filter(|kind| kind.is_data());
-                let unknown = || format!("an entry of kind {}, which this program does not know", data.code);
+                let unknown = || format!("unknown entry kind {}", data.code);
                 (kind.ok_or_else(unknown)?, data.payload.clone())
             }
         };

@@ -69,7 +69,7 @@ pub enum GroupError {
     #[error("the disk of the log has no space")]
     NoSpace(#[source] DiskError),
     /// The disk failed. Only recovery can tell whether the entries were written. The process must end.
-    #[error("the disk failed under the log; this process must not write to it again")]
+    #[error("disk error in the log; this process must not write to it again")]
     Failed(#[source] DiskError),
     /// An earlier write failed.
     #[error("the log has stopped after a failed write")]

@@ -56,10 +56,10 @@ impl Archived {
 
     fn decode(header: &[u8], path: &Path) -> Result<Self, &'static str> {
         if header.len() < HEADER || &header[..8] != MAGIC {
-            return Err("it does not begin like an archived segment");
+            return Err("not an archived segment");
         }
         if crc32c::crc32c(&header[..164]).to_le_bytes() != header[164..HEADER] {
-            return Err("the checksum of its header does not match");
+            return Err("header checksum mismatch");
         }
         Ok(Self {
             log_id: header[8..24].try_into().expect("a range of sixteen bytes"),
@@ -76,11 +76,11 @@ impl Archived {
 pub(super) fn unpack(disk: &dyn Disk, archived: &Archived) -> Result<Bytes, ReadError> {
     let damaged = |why: &str| ReadError::Damaged { path: archived.path.clone(), offset: 0, why: why.into() };
     let packed = disk.read(&archived.path).map_err(ReadError::Disk)?;
-    let body = packed.get(HEADER..).ok_or_else(|| damaged("it is cut short"))?;
-    let size = usize::try_from(archived.plain_bytes).map_err(|_| damaged("its size cannot be"))?;
-    let plain = zstd::bulk::decompress(body, size).map_err(|_| damaged("it does not decompress"))?;
+    let body = packed.get(HEADER..).ok_or_else(|| damaged("it is truncated"))?;
+    let size = usize::try_from(archived.plain_bytes).map_err(|_| damaged("invalid size"))?;
+    let plain = zstd::bulk::decompress(body, size).map_err(|_| damaged("decompression failed"))?;
     if plain.len() != size || crc32c::crc32c(&plain) != archived.plain_checksum {
-        return Err(damaged("its content is not what was archived"));
+        return Err(damaged("content checksum mismatch"));
     }
     Ok(plain.into())
 }
@@ -92,7 +92,7 @@ pub(super) enum SealError {
     Disk(#[from] DiskError),
     #[error("cannot compress a segment: {0}")]
     Compress(std::io::Error),
-    #[error("what was archived does not read back: {0}")]
+    #[error("the archived segment failed verification: {0}")]
     Verify(ReadError),
 }
 

@@ -39,8 +39,8 @@ const OF_THE_FILE_SYSTEM: &str = "lost+found";
 pub enum NewLogError {
     /// The directory is not empty.
     #[error(
-        "{} is not empty (it has {found}); choose a new directory, or remove what is left of a restore \
-         that did not come to its end", dir.display()
+        "{} is not empty (it has {found}); choose a new directory, or remove the remains of an interrupted \
+         restore", dir.display()
     )]
     NotEmpty {
         /// The directory.
@@ -49,10 +49,10 @@ pub enum NewLogError {
         found: String,
     },
     /// The identity is not valid.
-    #[error("the identity of a cluster is one line of 1 to 200 characters")]
+    #[error("a cluster ID must be one line of 1 to 200 characters")]
     Identity,
     /// An entry does not follow the one before it.
-    #[error("entry {at} cannot stand there: {why}")]
+    #[error("invalid entry {at}: {why}")]
     Entry {
         /// Its index.
         at: Index,
@@ -60,10 +60,10 @@ pub enum NewLogError {
         why: String,
     },
     /// The written log cannot be read back.
-    #[error("what was written does not read back")]
+    #[error("cannot read back the new log")]
     ReadBack(#[source] EntriesError),
     /// The written log reads back differently.
-    #[error("what was written reads back otherwise: it ends at {found}, not at {wanted}")]
+    #[error("the new log failed verification: it ends at {found}, not at {wanted}")]
     Differs {
         /// The last entry written.
         wanted: Index,
@@ -258,7 +258,7 @@ impl NewLog {
             if let Err(error) = disk.remove(path)
                 && !error.is_not_found()
             {
-                tracing::warn!(%error, "cannot take away what is left of a log that was not finished");
+                tracing::warn!(%error, "cannot clean up an unfinished log");
             }
         }
     }

@@ -54,7 +54,7 @@ pub enum EntriesError {
         from: Index,
     },
     /// The log has a different history than expected.
-    #[error("{} has another history: its entry {at} is not the one that is known from before", dir.display())]
+    #[error("{} has diverged: its entry {at} differs from the one seen before", dir.display())]
     Diverged {
         /// The directory.
         dir: PathBuf,

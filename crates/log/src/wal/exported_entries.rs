@@ -54,17 +54,17 @@ impl ExportedEntry {
     /// What is wrong with it.
     pub fn take(bytes: &mut Bytes) -> Result<Self, &'static str> {
         if bytes.len() < FRONT {
-            return Err("an entry is cut short");
+            return Err("truncated entry");
         }
         let front = bytes.split_to(FRONT);
-        let mut header = EntryHeader::from_fields(&front).ok_or("an entry is of no known kind")?;
+        let mut header = EntryHeader::from_fields(&front).ok_or("unknown entry kind")?;
         header.chain.copy_from_slice(&front[FIELDS..FIELDS + 32]);
         let length = (&front[FIELDS + 32..]).get_u32_le() as usize;
         if length > limits::BATCH_BYTES {
-            return Err("an entry is longer than an entry may be");
+            return Err("entry too large");
         }
         if length > bytes.len() {
-            return Err("an entry is cut short");
+            return Err("truncated entry");
         }
         Ok(Self { header, payload: bytes.split_to(length) })
     }

@@ -71,7 +71,7 @@ pub(super) fn load(disk: &dyn Disk, file: &PreallocatedFile, now: Epoch) -> Resu
         Content::Other(bytes) => match unchecked(MAGIC_1, &bytes, 8) {
             Some(epoch) => of(Epoch::new(number(epoch)), 0),
             None => {
-                tracing::warn!(file = %file.path().display(), "damaged: this node is fenced all the same");
+                tracing::warn!(file = %file.path().display(), "damaged fence marker; this node stays fenced");
                 of(now, 0)
             }
         },

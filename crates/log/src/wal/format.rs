@@ -48,15 +48,15 @@ pub enum CreateError {
     },
     /// There are segments, but no `format` file.
     #[error(
-        "{} holds segments of a log but no file `{FORMAT}`, so a new log would hide them; \
-         bring that file back from a backup, or choose another directory", dir.display()
+        "{} holds segments of a log but no file `{FORMAT}`, so a new log would hide them; restore that file \
+         from a backup, or choose another directory", dir.display()
     )]
     Remains {
         /// The directory.
         dir: PathBuf,
     },
     /// The cluster identity is not valid.
-    #[error("the identity of a cluster is one line of 1 to 200 characters")]
+    #[error("a cluster ID must be one line of 1 to 200 characters")]
     Identity,
     /// The disk failed.
     #[error(transparent)]
@@ -198,13 +198,13 @@ impl SegmentHeader {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         if bytes.len() < SEGMENT_HEADER {
-            return Err("it is shorter than the header of a segment");
+            return Err("truncated segment header");
         }
         if &bytes[..8] != SEGMENT_MAGIC {
-            return Err("it does not begin like a segment");
+            return Err("not a segment file");
         }
         if crc32c::crc32c(&bytes[..124]).to_le_bytes() != bytes[124..SEGMENT_HEADER] {
-            return Err("the checksum of its header does not match");
+            return Err("header checksum mismatch");
         }
         Ok(Self {
             log_id: bytes[8..24].try_into().expect("a range of sixteen bytes"),
@@ -405,7 +405,7 @@ impl CommittedNote {
         let body = bytes.len().checked_sub(12).and_then(|size| unchecked(COMMITTED_MAGIC, &bytes, size));
         let note = body.and_then(Self::decode);
         if note.is_none() {
-            tracing::warn!(file = %path.display(), "damaged: what it noted is learned anew");
+            tracing::warn!(file = %path.display(), "damaged file ignored; its content will be rebuilt");
         }
         Ok(note)
     }

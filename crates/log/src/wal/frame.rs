@@ -108,23 +108,23 @@ pub(super) fn decode(buffer: &Bytes, check: Check) -> Found {
     }
     let size = length + PREFIX;
     if size < FRAME {
-        return Found::Bad("its length is less than a header");
+        return Found::Bad("record too short");
     }
     if size > limits::BATCH_BYTES {
-        return Found::Bad("its length is more than a record may have");
+        return Found::Bad("record too large");
     }
     if buffer.len() < padded(size) {
         return Found::Needs(padded(size));
     }
     if check == Check::Full && u32_at(buffer, 4) != checksum(&buffer[..size]) {
-        return Found::Bad("its checksum does not match its content");
+        return Found::Bad("checksum mismatch");
     }
     // The checksum does not cover the padding, which must be zero.
     if buffer[size..padded(size)].iter().any(|byte| *byte != 0) {
-        return Found::Bad("something stands in the padding behind it");
+        return Found::Bad("non-zero padding after the record");
     }
     match header(buffer) {
-        None => Found::Bad("it is of no known kind"),
+        None => Found::Bad("unknown record kind"),
         Some(header) => {
             let synced = Index::new(u64_at(buffer, SYNCED));
             Found::Frame(Frame { header, synced, payload: buffer.slice(FRAME..size) }, padded(size))
@@ -151,14 +151,10 @@ impl Frame {
     pub(super) fn follows(&self, before: &crate::Head, check: Check) -> Result<(), String> {
         let header = &self.header;
         if header.index != before.index.next() {
-            return Err(format!("it has index {}, where {} must stand", header.index, before.index.next()));
+            return Err(format!("it has index {}, expected {}", header.index, before.index.next()));
         }
         if header.first != before.event.next() {
-            return Err(format!(
-                "it begins at event {}, where {} must stand",
-                header.first,
-                before.event.next()
-            ));
+            return Err(format!("it begins at event {}, expected {}", header.first, before.event.next()));
         }
         let chain = entry::chain(&before.chain, &header.fields(), &self.payload);
         if check == Check::Full && header.chain != chain {
@@ -176,7 +172,7 @@ impl Frame {
             Kind::Blank | Kind::Membership | Kind::Epoch => header.count == 0,
         };
         if !counts {
-            return Err("it has the wrong number of events for its kind and place".into());
+            return Err("it has the wrong number of events for its kind and position".into());
         }
         self.events().map(|_| ())
     }

@@ -71,8 +71,8 @@ impl fmt::Display for DurableState {
 pub enum Stale {
     /// A later start of it is known.
     #[error(
-        "node {node} was started from an older copy of its directory: this is its start {count}, and start \
-         {seen} has been heard; remove it from the cluster and let it join as a new member"
+        "node {node} was started from an older copy of its directory: this is its start {count}, but start \
+         {seen} was already seen; remove it from the cluster and let it join as a new member"
     )]
     Older {
         /// The member.
@@ -83,7 +83,7 @@ pub enum Stale {
         seen: u64,
     },
     /// Another copy of its directory was started before.
-    #[error("node {node} runs twice: another copy of its directory was started and heard first")]
+    #[error("node {node} runs twice: another copy of its directory was started first")]
     Twin {
         /// The member.
         node: NodeId,
@@ -102,7 +102,7 @@ pub enum Stale {
         promised: DurableState,
     },
     /// Its new start could not be stored.
-    #[error("the new start of node {node} cannot be noted: {why}")]
+    #[error("cannot record the restart of node {node}: {why}")]
     NotNoted {
         /// The member.
         node: NodeId,
@@ -223,7 +223,7 @@ impl Incarnations {
         let noted = file.store(&*self.disk, &encode(&self.own, &others));
         if let Some(forgot) = forgot {
             if let Err(error) = noted {
-                tracing::warn!(%error, "that a member is refused could not be noted");
+                tracing::warn!(%error, "cannot record that a member was rejected");
             }
             self.others().entry(node).or_default().refused = life;
             return Err(forgot);

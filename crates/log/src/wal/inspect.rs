@@ -311,7 +311,7 @@ fn belongs(log_id: &[u8; 16], before: Head, format: &Format, part: LogFile) -> R
         return Err("it belongs to another log");
     }
     if before.index.next() != part.first {
-        return Err("it begins with another entry than its name says");
+        return Err("its first entry does not match its name");
     }
     Ok(())
 }
@@ -329,7 +329,7 @@ fn verify_snapshot(
             report.problem(
                 path,
                 0,
-                format!("it is of event {at}, but the log ends at {}", report.head.event),
+                format!("it is for event {at}, but the log ends at {}", report.head.event),
             );
         }
         Ok(_) => {}

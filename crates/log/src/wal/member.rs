@@ -145,7 +145,7 @@ impl MemberLog {
         if path.parent().is_some_and(|place| place.ends_with(ARCHIVE))
             && let Err(error) = quarantine::suspect(&*self.store.disk, &self.store.dir, path)
         {
-            tracing::error!(%error, "that it is damaged cannot be noted");
+            tracing::error!(%error, "cannot mark the file as damaged");
         }
     }
 
@@ -239,7 +239,7 @@ impl MemberLog {
         // Members refuse at the same time. A second write would fail, and end the process before the first is done.
         let one_at_a_time = self.marker.lock().expect("no code panics while it holds this lock");
         if let Err(error) = stale_copy_marker::save(&*self.store.disk, &self.store.dir, why) {
-            tracing::error!(%error, "that this member was refused cannot be noted");
+            tracing::error!(%error, "cannot record that this member was rejected");
         }
         drop(one_at_a_time);
         self.fail(why);
@@ -311,7 +311,7 @@ impl MemberLog {
         if let Some(writer) = writer
             && !writer.join()
         {
-            tracing::error!("the writer of the log ended in a panic");
+            tracing::error!("the log writer panicked");
         }
     }
 }

@@ -112,7 +112,7 @@ pub enum RecoverError {
     #[error("this log never belonged to a cluster; start it as it is")]
     Plain,
     /// The new cluster has the identity of the old one, or an invalid one.
-    #[error("the new cluster needs an identity that is one line of 1 to 200 characters and not the old one")]
+    #[error("the new cluster needs a new ID: one line of 1 to 200 characters")]
     Identity,
     /// The new member has the id of the old one.
     #[error(

@@ -83,7 +83,7 @@ impl Reader {
                 Found::Bad(why) => return Ok(Step::Bad(self.offset, why)),
                 Found::Needs(size) => {
                     if wanted >= size {
-                        return Ok(Step::Bad(self.offset, "it is cut short"));
+                        return Ok(Step::Bad(self.offset, "it is truncated"));
                     }
                     wanted = size;
                 }

@@ -68,7 +68,7 @@ pub struct Dropped {
 }
 
 const RESTORE: &str = "run `holdfast log verify` to see all damage, keep a copy of the directory, and \
-    bring the file back from a backup; nothing was changed";
+    restore the file from a backup; nothing was changed";
 
 /// Why a log could not be opened. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -140,7 +140,7 @@ pub enum OpenError {
         witness: String,
     },
     /// A repair was interrupted while it replaced files.
-    #[error("the repair of {} was cut short; start its server, which goes on with it", dir.display())]
+    #[error("the repair of {} was interrupted; start its server to resume it", dir.display())]
     Replacing {
         /// The directory.
         dir: PathBuf,
@@ -163,7 +163,7 @@ pub enum OpenError {
     #[error(transparent)]
     Vote(#[from] VoteError),
     /// The writer thread could not be started.
-    #[error("cannot start the writer of the log")]
+    #[error("cannot start the log writer")]
     Thread(#[source] io::Error),
     /// The disk failed.
     #[error(transparent)]
@@ -269,7 +269,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
         last.file.set_len(dropped.offset)?;
         reserved = dropped.offset;
         tracing::warn!(segment = %dropped.segment.display(), offset = dropped.offset, bytes = dropped.bytes,
-            event = head.event.get(), "cut an incomplete tail that was never acknowledged");
+            event = head.event.get(), "truncated an incomplete tail that was never acknowledged");
     }
     rewrite_last_group(last, last_group)?;
     disk.sync_dir(dir)?;
@@ -449,11 +449,9 @@ fn open_segments(
 /// The error for a gap before the file `next`: the segment before it is incomplete, or a file is missing.
 fn missing_or_damaged(before: Option<&Segment>, head: Head, next: PathBuf) -> OpenError {
     match before {
-        Some(segment) if has_content(segment) => damaged(
-            segment,
-            segment.used,
-            format!("an entry must stand here: the next segment is {}", next.display()),
-        ),
+        Some(segment) if has_content(segment) => {
+            damaged(segment, segment.used, format!("missing entry: the next segment is {}", next.display()))
+        }
         _ => OpenError::Missing { from: head.index.next(), next },
     }
 }
@@ -528,9 +526,9 @@ pub(super) fn judge_tail(segment: &Segment, stop: Stop) -> Result<(Option<Droppe
     let lost = segment.end.index.next();
     if let Some(offset) = find_witness(&bytes, lost) {
         let what = match stop {
-            Stop::Clean => "there is nothing where an entry must stand".to_string(),
+            Stop::Clean => "missing entry".to_string(),
             Stop::Broken(_, why) | Stop::Misplaced(_, why) => {
-                format!("what stands there is not an entry: {why}")
+                format!("invalid entry: {why}")
             }
         };
         let behind = segment.used + offset as u64;
@@ -570,18 +568,18 @@ fn check_notes(
     let last = segments.last().expect("a log has a segment");
     if let Some(mark) = mark {
         if mark.index > last.end.index {
-            return Err(shortened(last, mark.event, "the mark of the last clean stop".into()));
+            return Err(shortened(last, mark.event, "the clean shutdown marker".into()));
         }
         let ends = segments.iter().map(|segment| segment.end).chain(segments.iter().map(|s| s.before));
         for head in ends.filter(|head| head.index == mark.index) {
             if head.chain != mark.chain {
-                return Err(damaged(last, 0, "its history is not the one that the mark was made in"));
+                return Err(damaged(last, 0, "its history does not match the clean shutdown marker"));
             }
         }
     }
     let noted = noted.map_or(NOTHING, |note| note.head);
     if noted.index > last.end.index {
-        return Err(shortened(last, noted.event, "the note of what the cluster had committed".into()));
+        return Err(shortened(last, noted.event, "the saved commit index".into()));
     }
     Ok(())
 }

@@ -55,7 +55,7 @@ pub enum RepairError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The received entries do not fit.
-    #[error("what was given does not belong there: {0}")]
+    #[error("the received entries do not fit this log: {0}")]
     Foreign(String),
     /// The other members have a different entry where this log has a committed one.
     #[error(
@@ -70,7 +70,7 @@ pub enum RepairError {
     },
     /// The quarantine is full, and damaged files are never deleted.
     #[error(
-        "{} damaged files are kept in {} already, so no more is repaired; look at the disk of this machine, \
+        "{} damaged files are already kept in {}, so the repair has stopped; check the disk of this machine, \
          move them away, and start again", QUARANTINE_FILES, dir.join("quarantine").display()
     )]
     Quarantine {
@@ -388,7 +388,7 @@ impl Repair {
     /// [`RepairError::Foreign`] if it does not end there: then nothing was changed.
     pub fn finish(mut self, goal: &Head, leader: Option<NodeId>) -> Result<Repaired, RepairError> {
         if self.head != *goal {
-            return Err(RepairError::Foreign(format!("it does not end as entry {} does", goal.index)));
+            return Err(RepairError::Foreign(format!("it does not end at entry {}", goal.index)));
         }
         if self.open.is_none() {
             self.begin_file()?;

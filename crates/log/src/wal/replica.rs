@@ -268,7 +268,7 @@ impl Store {
         Err(ReadError::Damaged {
             path: self.dir.join(COMMITTED),
             offset: 0,
-            why: format!("what was committed at entry {} is not what stands in the log", noted.index),
+            why: format!("the log does not match committed entry {}", noted.index),
         })
     }
 
@@ -525,7 +525,7 @@ fn walk_one(
                     return Ok(true);
                 }
             }
-            Step::End(offset) => return Err(damaged(offset, "entries that were there are missing")),
+            Step::End(offset) => return Err(damaged(offset, "previously stored entries are missing")),
             Step::Bad(offset, why) => return Err(damaged(offset, why)),
         }
     }

@@ -205,24 +205,24 @@ pub(super) fn encode(log_id: &[u8; 16], at: EventId, content: &[u8]) -> Vec<u8> 
 /// Decodes and checks a snapshot file.
 pub(super) fn decode<'a>(bytes: &'a [u8], log_id: &[u8; 16], at: EventId) -> Result<&'a [u8], &'static str> {
     if bytes.len() < HEADER + TRAILER {
-        return Err("it is cut short");
+        return Err("it is truncated");
     }
     let (body, checksum) = bytes.split_at(bytes.len() - 4);
     if crc32c::crc32c(body).to_le_bytes() != *checksum {
-        return Err("its checksum does not match its content");
+        return Err("checksum mismatch");
     }
     if body[..8] != *MAGIC {
-        return Err("it does not begin like a snapshot");
+        return Err("not a snapshot file");
     }
     if body[8..24] != *log_id {
         return Err("it belongs to another log");
     }
     if body[24..32] != at.get().to_le_bytes() {
-        return Err("it is of another event than its name says");
+        return Err("its event does not match its name");
     }
     let (content, length) = body[HEADER..].split_at(body.len() - HEADER - 8);
     if *length != (content.len() as u64).to_le_bytes() {
-        return Err("it has another length than it says");
+        return Err("its length does not match its header");
     }
     Ok(content)
 }

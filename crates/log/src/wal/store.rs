@@ -310,7 +310,7 @@ fn collect(
         let (offset, frame) = match reader.next().map_err(ReadError::Disk)? {
             Step::Frame(offset, frame) => (offset, frame),
             Step::End(offset) if records.is_empty() => {
-                return Err(damaged(offset, "events that were there are missing"));
+                return Err(damaged(offset, "previously stored events are missing"));
             }
             Step::End(_) => break,
             Step::Bad(offset, why) => return Err(damaged(offset, why)),

@@ -85,7 +85,7 @@ pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
             first = last.get() + 1,
             last = tail.get(),
             most = TRUNCATED_ENTRY_FILES_MAX,
-            "entries that were never committed are cut and not kept aside: there are too many already"
+            "uncommitted entries truncated without saving a copy: too many copies already"
         );
         return Ok(());
     }
@@ -95,7 +95,7 @@ pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
     let path = store.dir.join(ASIDE).join(name);
     let before = before.unwrap_or(super::format::NOTHING);
     write(store, &path, before)?;
-    tracing::warn!(file = %path.display(), "entries that were never committed are kept aside and cut");
+    tracing::warn!(file = %path.display(), "uncommitted entries truncated; a copy is saved");
     kept.push(TruncatedEntries { path, first, last: tail, number });
     Ok(())
 }

@@ -215,10 +215,11 @@ impl Writer {
         }
         drop(guard);
         if let Err(error) = self.incarnations.note() {
-            tracing::debug!(%error, "what others have is not noted");
+            tracing::debug!(%error, "cannot save the progress of other members");
         }
         if let Err(error) = self.store.note_committed().and_then(|()| self.wal.close()) {
-            tracing::warn!(%error, "cannot note the end of the log; the next start is as after a crash");
+            tracing::warn!(%error,
+                "cannot record the end of the log; the next start will run crash recovery");
         }
     }
 
@@ -233,7 +234,7 @@ impl Writer {
             match write(&mut self.wal) {
                 Err(GroupError::NoSpace(error)) => {
                     if !std::mem::replace(&mut is_logged, true) {
-                        tracing::error!(%error, "the disk of the log is full; everything waits for space");
+                        tracing::error!(%error, "the disk of the log is full; writes wait for free space");
                     }
                     self.note_space(true);
                     let mut queue = self.shared.lock();
@@ -264,7 +265,7 @@ impl Writer {
     fn note_sync(&self, was_asked: bool) {
         let Some(took) = self.shared.busy().filter(|_| was_asked) else { return };
         if took > limits::DISK_STALL_THRESHOLD.into() {
-            tracing::warn!(ms = took.as_millis(), "the disk of the log took long to make a write durable");
+            tracing::warn!(ms = took.as_millis(), "slow fsync on the disk of the log");
         }
         if let Some(synced) = self.shared.synced.get() {
             synced(took);

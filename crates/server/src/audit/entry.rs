@@ -246,7 +246,7 @@ pub(super) fn read(line: &[u8]) -> Result<Entry, String> {
     match v {
         1 => serde_json::from_slice(line).map(migrate).map_err(|error| error.to_string()),
         VERSION => serde_json::from_slice(line).map_err(|error| error.to_string()),
-        other => Err(format!("it is of version {other}, and this Holdfast reads up to {VERSION}")),
+        other => Err(format!("unsupported version {other} (this release reads up to {VERSION})")),
     }
 }
 
@@ -255,11 +255,11 @@ pub(super) fn check(line: &[u8], before: Option<[u8; 32]>) -> Result<(Entry, [u8
     let entry = read(line)?;
     let text = std::str::from_utf8(line).map_err(|error| error.to_string())?;
     let end = format!("\"chain\":\"{}\"}}", entry.chain);
-    let bare = text.strip_suffix(&end).ok_or("it does not end with its chain")?;
+    let bare = text.strip_suffix(&end).ok_or("the chain hash is missing")?;
     let bare = format!("{bare}\"chain\":\"\"}}");
-    let own = hex::decode(&entry.chain).ok_or("its chain is not a SHA-256")?;
+    let own = hex::decode(&entry.chain).ok_or("the chain hash is not a SHA-256")?;
     match before.map(|before| chained(entry.version, before, &bare)) {
-        Some(chain) if chain != own => Err("it does not match its chain".to_owned()),
+        Some(chain) if chain != own => Err("chain hash mismatch".to_owned()),
         _ => Ok((entry, own)),
     }
 }

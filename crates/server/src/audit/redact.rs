@@ -59,7 +59,7 @@ pub(crate) fn request(
         }
         Err(_) => {
             let read = if whole { "" } else { " so far" };
-            request.cut = Some(format!("{} bytes{read} that are not JSON are not kept", body.len()));
+            request.cut = Some(format!("non-JSON body not recorded ({} bytes{read})", body.len()));
         }
     }
     (request, found)
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(request.path, "/v1/x?token=[redacted]&a=b");
         assert_eq!(
             (request.body.clone(), request.cut.as_deref()),
-            (None, Some("16 bytes that are not JSON are not kept"))
+            (None, Some("non-JSON body not recorded (16 bytes)"))
         );
         let reason = scrubbed("the body cannot be read: string \"hu\"".to_owned(), &request, &found);
         assert_eq!(reason, "the body cannot be read: string [redacted]");

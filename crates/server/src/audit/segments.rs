@@ -239,7 +239,7 @@ impl ChainReader {
             let damaged = |why| JournalError::Damaged { path: path.to_owned(), seq, why };
             let (entry, chain) = entry::check(&line[..end], self.before).map_err(damaged)?;
             if entry.seq != seq {
-                return Err(damaged(format!("it says that it is entry {}", entry.seq)));
+                return Err(damaged(format!("unexpected sequence number {}", entry.seq)));
             }
             // The first line after an unknown chain cannot be verified.
             if self.found.first == 0 && self.before.is_some() {
@@ -255,7 +255,7 @@ impl ChainReader {
         // A restored copy may end anywhere, since the next segment says what was lost before it.
         if until == Some(u64::MAX) && !rest.is_empty() {
             let seq = self.found.entries + 1;
-            let why = "it is torn, and lines follow it".to_owned();
+            let why = "torn line in the middle of the file".to_owned();
             return Err(JournalError::Damaged { path: path.to_owned(), seq, why });
         }
         Ok(())

@@ -185,7 +185,7 @@ impl Backups {
                 },
                 Err(error) => error.to_string(),
             };
-            tracing::error!(%why, "the backup task has stopped; it restarts in a while");
+            tracing::error!(%why, "the backup task has stopped; it restarts shortly");
             self.failed(BackupStep::Backup, &why, core.now());
             let wait = tokio::time::sleep(BACKUP_BACKOFF_MAX.into());
             if stop.run_until_cancelled(wait).await.is_none() {
@@ -231,7 +231,7 @@ mod tests {
     fn distinguishes_invalid_settings_from_unreachable_store() {
         settings("/nowhere/at/all").check().expect("a disk that is not mounted is no mistake");
         for (place, expected) in
-            [("ftp://host/x", "no place for backups"), ("s3://", "no place"), ("", "cannot use")]
+            [("ftp://host/x", "invalid backup destination"), ("s3://", "invalid backup"), ("", "cannot use")]
         {
             let error = settings(place).check().expect_err(place).to_string();
             assert!(error.contains(expected), "{place}: {error}");

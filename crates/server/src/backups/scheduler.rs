@@ -104,7 +104,7 @@ impl Worker {
                     Ok(())
                 } else {
                     // Without the note in the log it would be repeated at once.
-                    Err(StepError::new("it was done, but not recorded in the log"))
+                    Err(StepError::new("completed, but not recorded in the log"))
                 }
             }
             Ok(None) => {

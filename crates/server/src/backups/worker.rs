@@ -154,7 +154,7 @@ impl Worker {
     /// Records a failure: in the status at once, in the log the first time and then at intervals.
     pub(super) async fn record_failure(&self, step: BackupStep, why: &str) {
         let now = self.core.now();
-        tracing::error!(step = step.as_str(), %why, "a backup step failed; it is tried again");
+        tracing::error!(step = step.as_str(), %why, "a backup step failed; retrying");
         self.backups.failed(step, why, now);
         if should_record(self.core.state().backups.failed.get(&step), now) {
             self.note(BackupNote::Failed { step, why: why.to_owned() }).await;

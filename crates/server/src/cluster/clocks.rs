@@ -3,7 +3,7 @@
 use holdfast_log::Clocks;
 use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
 
-const PAGE: &str = "see docs/runbooks/clock-wrong.md";
+const PAGE: &str = "check each machine's clock with `timedatectl`";
 
 /// The problem with the clock of a member.
 pub(crate) fn trouble(clocks: &Clocks, node: NodeId) -> Option<String> {
@@ -20,19 +20,19 @@ pub(crate) fn warning(clocks: &Clocks) -> Option<String> {
     let apart = || clocks.members.values().any(|ahead| how(*ahead).is_some());
     if clocks.is_off {
         let own = clocks.time.map(|time| clocks.own.as_ms().wrapping_sub(time.as_ms()).cast_signed());
-        let how = own.and_then(how).unwrap_or_else(|| "apart from".to_owned());
-        return Some(format!("the clock of this member is {how} the others, so it does not lead; {PAGE}"));
+        let how = own.and_then(how).unwrap_or_else(|| "out of sync with".to_owned());
+        return Some(format!("the clock of this member is {how} the others, so it cannot lead; {PAGE}"));
     }
     let is_apart = !clocks.agree && apart();
-    is_apart.then(|| format!("the clocks of the members are apart, and no majority of them agrees; {PAGE}"))
+    is_apart.then(|| format!("the members' clocks differ, and no majority of them agrees; {PAGE}"))
 }
 
 /// The warning that the log's time is ahead of the clocks.
 pub(crate) fn of_log(ahead: Option<DurationMs>) -> Option<String> {
     let ahead = ahead?.roughly();
     Some(format!(
-        "the log's time is {ahead} ahead of the clocks: one was wrong when it was written. It goes on from there and is \
-         corrected once clocks agree; {PAGE}"
+        "the log's time is {ahead} ahead of the clocks: it was written with a wrong clock and is corrected \
+         once the clocks agree; {PAGE}"
     ))
 }
 
@@ -77,10 +77,7 @@ mod tests {
         assert_eq!(trouble(&one, id(1)).as_deref(), Some("its clock is 2h ahead of the others"));
         assert_eq!(trouble(&one, id(2)), None);
         let message = warning(&one).expect("it is off");
-        assert!(
-            message.contains("of this member is 2h ahead of the others, so it does not lead"),
-            "{message}"
-        );
+        assert!(message.contains("of this member is 2h ahead of the others, so it cannot lead"), "{message}");
         let other = clocks([0, -HOUR / 2, 0], &[2]);
         assert_eq!(trouble(&other, id(2)).as_deref(), Some("its clock is 30m behind the others"));
         assert_eq!(warning(&other), None, "that is said where it is wrong");

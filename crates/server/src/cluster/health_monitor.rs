@@ -89,8 +89,8 @@ fn heard_leader(status: &Status) -> Option<NodeId> {
 fn log_change(cluster: &Cluster, status: &Status, changes: &HealthChange) {
     let name = |node: &NodeId| status.members.get(node).map_or("", |member| member.name.as_str());
     match changes {
-        HealthChange::Leads(Some(node)) => tracing::info!(%node, name = name(node), "a member leads"),
-        HealthChange::Leads(None) => tracing::warn!(why = cluster.why_no_leader(), "nothing can be written"),
+        HealthChange::Leads(Some(node)) => tracing::info!(%node, name = name(node), "leader elected"),
+        HealthChange::Leads(None) => tracing::warn!(why = cluster.why_no_leader(), "no leader for writes"),
         HealthChange::Behind(node, missing) => {
             tracing::warn!(%node, name = name(node), entries = missing, "a member is behind");
         }

@@ -59,7 +59,7 @@ impl FromStr for Invitation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let form = || "it is not what `holdfast cluster join-token` printed: SECRET.FINGERPRINT".to_owned();
+        let form = || "expected SECRET.FINGERPRINT, as printed by `holdfast cluster join-token`".to_owned();
         let (secret, authority) = text.trim().rsplit_once('.').ok_or_else(form)?;
         let authority = hex::decode(&authority.to_ascii_lowercase()).filter(|_| !secret.is_empty());
         let authority = authority.ok_or_else(form)?;
@@ -97,7 +97,8 @@ struct Admission {
 pub enum JoinError {
     /// The directory contains a log.
     #[error(
-        "{dir} holds the log of node {node} of cluster {cluster} already; a member of another cluster needs a directory of its own"
+        "{dir} already holds the log of node {node} of cluster {cluster}; use a separate directory to join \
+         another cluster"
     )]
     Taken {
         /// The data directory.
@@ -129,7 +130,7 @@ pub enum JoinError {
     #[error("{0}")]
     NoAnswer(String),
     /// The member may have been added.
-    #[error("{0}; it is unknown whether it was made a member")]
+    #[error("{0}; the member may or may not have been added")]
     Unclear(String),
 }
 
@@ -186,8 +187,7 @@ pub async fn join(
             TransportError::Unreachable(_) => JoinError::NoAnswer(error.to_string()),
             TransportError::Lost(why) => JoinError::Unclear(why),
         })?;
-    let unreadable =
-        |error: postcard::Error| JoinError::Unclear(format!("the answer cannot be read: {error}"));
+    let unreadable = |error: postcard::Error| JoinError::Unclear(format!("invalid response: {error}"));
     let admission: Admission = postcard::from_bytes(&answer).map_err(unreadable)?;
     let Admission { cluster, node, .. } = &admission;
     if let Some(parts) = admission.authority.clone() {
@@ -236,10 +236,10 @@ impl Cluster {
         let refused = |why: &str| AdmissionError::Refused(why.to_owned());
         let core = &self.services().map_err(refused)?.core;
         if join.first() != Some(&VERSION) {
-            return Err(refused("it uses another protocol version than this member: use the same release"));
+            return Err(refused("protocol version mismatch with this member: use the same release"));
         }
         let body: Join = postcard::from_bytes(join)
-            .map_err(|error| AdmissionError::Refused(format!("it cannot be read: {error}")))?;
+            .map_err(|error| AdmissionError::Refused(format!("invalid join request: {error}")))?;
         let node = self.admit_to_log(core, join, body).await?;
         Failpoint::MemberAdmitted.reached();
         let votes = core.state().members.get(&node).is_some_and(|member| member.votes);
@@ -280,7 +280,7 @@ impl Cluster {
         };
         let join = found.filter(is_for_members).ok_or_else(|| refused(unknown))?;
         let Join { name, peer, api, votes, request, .. } = params;
-        let name = name.parse().map_err(|error| refused(&format!("its name, {name:?}: {error}")))?;
+        let name = name.parse().map_err(|error| refused(&format!("invalid name {name:?}: {error}")))?;
         let command = Command::Cluster(ClusterCommand::AdmitMember {
             secret: hash,
             member: NewMember { name, peer, api, votes },
@@ -290,9 +290,7 @@ impl Cluster {
             Answer::Executed { done, .. } => done.node.ok_or_else(|| refused("no server was admitted")),
             // The id was created just before the request was sent.
             Answer::Refused { code, text, .. } if ["request_ahead", "request_expired"].contains(&&*code) => {
-                Err(refused(&format!(
-                    "{text}: a clock is wrong, that of the machine that joins or the cluster's"
-                )))
+                Err(refused(&format!("{text}: a clock is wrong, on the joining machine or in the cluster")))
             }
             Answer::Refused { text, .. } => Err(AdmissionError::Refused(text)),
             Answer::Unavailable { why, .. } => Err(refused(&format!("{why}; run the same command again"))),

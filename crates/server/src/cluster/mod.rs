@@ -278,7 +278,7 @@ impl Cluster {
         ask: &JournalRequest,
         timeout: Duration,
     ) -> Result<JournalResponse, String> {
-        let member = self.0.log.status().members.get(&to).cloned().ok_or("it is no member any more")?;
+        let member = self.0.log.status().members.get(&to).cloned().ok_or("no longer a member")?;
         let reply = self.call(to, &member, &RpcRequest::Journal(ask.clone()), timeout).await;
         match reply.map_err(|error| error.to_string())? {
             RpcResponse::Journal(reply) => serde_json::from_slice(&reply).map_err(|error| error.to_string()),
@@ -356,11 +356,11 @@ impl Cluster {
             let report = answer.and_then(|reply| match reply {
                 RpcResponse::Report(mut report) => {
                     if let Err(TransportError::Refused(why)) = taken {
-                        report.trouble = Some(format!("takes no part: {why}"));
+                        report.trouble = Some(format!("not participating: {why}"));
                     }
                     Ok(*report)
                 }
-                other => Err(TransportError::Refused(format!("it answered with {}", other.kind()))),
+                other => Err(TransportError::Refused(format!("unexpected response: {}", other.kind()))),
             });
             (*node, report)
         });

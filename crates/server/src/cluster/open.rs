@@ -32,9 +32,7 @@ pub enum OpenError {
     #[error(transparent)]
     Certificate(#[from] CaError),
     /// A join was started and not finished.
-    #[error(
-        "this directory waits to join a cluster and has not been let in: run the same `holdfast cluster join` again"
-    )]
+    #[error("this directory has an unfinished cluster join: run the same `holdfast cluster join` again")]
     Joining,
     /// The log is damaged and could not be repaired.
     #[error(transparent)]
@@ -120,7 +118,7 @@ impl Cluster {
         if let Some(dropped) = &recovered.dropped {
             tracing::warn!(
                 ?dropped,
-                "the end of the log was torn by a crash and is cut off; nothing acknowledged is lost"
+                "truncated a torn write at the end of the log after a crash; nothing acknowledged is lost"
             );
         }
         tracing::info!(head = %recovered.head.event, segments = recovered.segments, "the log is open");

@@ -85,7 +85,7 @@ impl DamagedMember<'_> {
         if let Some(server) = server
             && let Err(error) = server.await
         {
-            tracing::error!(%error, "the port for other members failed");
+            tracing::error!(%error, "the peer listener failed");
         }
         repairing.set(None);
         match repaired {
@@ -114,7 +114,7 @@ impl Others for RepairSource {
         async move {
             match RpcResponse::read(&called.await?).map_err(TransportError::Lost)? {
                 RpcResponse::Repair(answer) => Ok(answer),
-                other => Err(TransportError::Refused(format!("it answered with {}", other.kind()))),
+                other => Err(TransportError::Refused(format!("unexpected response: {}", other.kind()))),
             }
         }
         .boxed()
@@ -174,7 +174,8 @@ impl Cluster {
         let kept = holdfast_log::wal::quarantined(&holdfast_rt::RealDisk, &dir).unwrap_or_default().len();
         (kept > 0).then(|| {
             format!(
-                "its log was damaged: {kept} damaged files are kept in {}; look at the disk, then move them away",
+                "its log was damaged: {kept} damaged files are kept in {}; check the disk, then move them \
+                 away",
                 dir.join("quarantine").display()
             )
         })

@@ -101,7 +101,7 @@ impl Cluster {
             Ok(RpcResponse::Admitted(admission)) => Ok(admission.into()),
             Ok(RpcResponse::Unclear(why)) => Err(AdmissionError::Unclear(why)),
             Ok(other) => {
-                let why = format!("member {} answered with {}", leader.node, other.kind());
+                let why = format!("unexpected response from member {}: {}", leader.node, other.kind());
                 Err(AdmissionError::Unclear(why))
             }
             Err(TransportError::Refused(why)) => Err(AdmissionError::Refused(why)),

@@ -93,13 +93,13 @@ impl RpcResponse {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Http(_) => "HTTP",
-            Self::Report(_) => "a report",
-            Self::Admitted(_) => "an admission",
-            Self::Noted => "a note",
-            Self::Repair(_) => "a part of its log",
-            Self::Unclear(_) => "a doubt",
-            Self::Journal(_) => "its journal",
-            Self::HandedOver { .. } => "a handover",
+            Self::Report(_) => "report",
+            Self::Admitted(_) => "admission",
+            Self::Noted => "acknowledgement",
+            Self::Repair(_) => "log repair data",
+            Self::Unclear(_) => "unknown outcome",
+            Self::Journal(_) => "audit journal",
+            Self::HandedOver { .. } => "handover",
         }
     }
 
@@ -107,7 +107,7 @@ impl RpcResponse {
     pub fn unexpected(self) -> TransportError {
         TransportError::Lost(match self {
             Self::Unclear(why) => why,
-            other => format!("it answered with {}", other.kind()),
+            other => format!("unexpected response: {}", other.kind()),
         })
     }
 
@@ -116,7 +116,7 @@ impl RpcResponse {
     }
 
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
-        postcard::from_bytes(bytes).map_err(|error| format!("its answer cannot be read: {error}"))
+        postcard::from_bytes(bytes).map_err(|error| format!("invalid response: {error}"))
     }
 }
 
@@ -133,7 +133,7 @@ impl RpcRequest {
     pub fn read(message: &[u8]) -> Result<Self, String> {
         let content = message.get(1..).unwrap_or_default();
         postcard::from_bytes(content)
-            .map_err(|error| format!("this member does not know the request: {error}"))
+            .map_err(|error| format!("this member does not support the request: {error}"))
     }
 }
 
@@ -159,6 +159,6 @@ mod tests {
             other => panic!("{other:?}"),
         }
         let why = RpcRequest::read(&[MARK, 99]).expect_err("no such kind");
-        assert!(why.contains("does not know the request"), "{why}");
+        assert!(why.contains("does not support the request"), "{why}");
     }
 }

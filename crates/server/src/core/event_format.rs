@@ -18,7 +18,7 @@ pub(crate) async fn raise(core: Core) {
                 .await
                 .failure()
             {
-                None => tracing::info!(format, "every member reads the newest format of events"),
+                None => tracing::info!(format, "all members support the newest event format"),
                 Some(why) => tracing::debug!(why, "the event format could not be raised yet"),
             }
         }

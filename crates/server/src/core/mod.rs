@@ -213,7 +213,7 @@ impl Core {
         }
         let (responder, answered) = Responder::new(kept);
         let sent = self.0.queue.try_send((proposal, responder)).map_err(|refused| match refused {
-            mpsc::error::TrySendError::Full(_) => "the queue of commands is full",
+            mpsc::error::TrySendError::Full(_) => "the command queue is full",
             mpsc::error::TrySendError::Closed(_) => "the server is stopping",
         });
         let answer = match sent {
@@ -322,7 +322,7 @@ impl Core {
             };
             // A rebuilt view that was quarantined does not replace anything.
             if fresh.quarantined(name).is_none() {
-                assert_eq!(checkpoint(&fresh), at, "the live view would be given events with a gap");
+                assert_eq!(checkpoint(&fresh), at, "gap in the events for the live view");
                 live.replace(name, fresh);
             }
             return Ok(Some(rebuilt));
@@ -544,7 +544,7 @@ impl Driver {
         loop {
             let held = *authority.borrow_and_update();
             if let Err(error) = self.catch_up() {
-                tracing::error!(%error, "the state cannot follow the log");
+                tracing::error!(%error, "cannot apply the log to the state");
                 break;
             }
             let goes_on = match held {
@@ -660,7 +660,7 @@ impl Driver {
                 changed = durable.changed() => {
                     if changed.is_err() { return false; }
                     if let Err(error) = self.catch_up() {
-                        tracing::error!(%error, "the state cannot follow the log");
+                        tracing::error!(%error, "cannot apply the log to the state");
                         return false;
                     }
                     self.snapshot();

@@ -335,7 +335,7 @@ async fn propose(core: &Core, steps: Vec<Step>) {
         match core.propose(proposal).await {
             Answer::Executed { .. } => tracing::debug!(?command, %why, "reconciled"),
             // The state changed after planning; the next pass sees it.
-            Answer::Refused { text, .. } => tracing::debug!(?command, %why, %text, "no longer wanted"),
+            Answer::Refused { text, .. } => tracing::debug!(?command, %why, %text, "skipped obsolete step"),
             Answer::Unavailable { why: trouble, .. } | Answer::Unknown { why: trouble } => {
                 tracing::warn!(?command, %why, %trouble, "a step was not written");
             }

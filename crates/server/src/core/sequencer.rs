@@ -147,7 +147,7 @@ impl Sequencer {
             let stored = codec::encode(&envelope);
             bytes += stored.len();
             if stored.len() > EVENT_BYTES || bytes > limits::BATCH_BYTES / 2 {
-                let what = "bytes of what one command writes".to_owned();
+                let what = "bytes written by one command".to_owned();
                 return Err(Rejection::TooMany { what, limit: EVENT_BYTES as u64 });
             }
             sealed.push((envelope, stored));

@@ -56,7 +56,7 @@ pub(super) async fn follow(core: Core, shutdown: CancellationToken) {
                 drop(views);
             }
             Err(error) => {
-                tracing::error!(%error, after = %at, "the views cannot follow the log");
+                tracing::error!(%error, after = %at, "cannot apply the log to the views");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }

@@ -64,10 +64,10 @@ impl From<KeyError> for Problem {
     fn from(closed: KeyError) -> Self {
         let hint = match &closed {
             KeyError::NoKey(_) | KeyError::OtherKey { .. } => {
-                "give this server the key of the others: --master-key-file FILE, see docs/secrets.md"
+                "start this server with the cluster's master key: --master-key-file FILE"
             }
-            KeyError::Changed => "holdfast log verify says whether the log is damaged",
-            KeyError::NotNow(_) => "ask again in a while",
+            KeyError::Changed => "check the log for damage: holdfast log verify",
+            KeyError::NotNow(_) => "try again later",
         };
         Self::new(Code::SecretsSealed, closed.to_string()).with_hint(hint)
     }

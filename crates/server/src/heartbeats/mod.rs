@@ -124,12 +124,13 @@ impl fmt::Display for ForeignPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { held, why, head } = self;
         match why {
-            ForeignReason::OtherLog => write!(f, "it holds {held}, which is another log than this one"),
+            ForeignReason::OtherLog => write!(f, "it holds {held}, which is from another log"),
             ForeignReason::Ahead => write!(
                 f,
-                "it holds {held}, and this log ended at event {head} when it said so: the log is older than what runs"
+                "it holds {held}, but this log ended at event {head} at the time: the log is older than the \
+                 node's plan"
             ),
-            ForeignReason::Branch => write!(f, "it holds {held}, and this log has something else there"),
+            ForeignReason::Branch => write!(f, "it holds {held}, which diverges from this log"),
         }
     }
 }
@@ -150,7 +151,7 @@ impl Known {
                 was.why != ForeignReason::OtherLog && !state.has_adopted(identity, &was.held)
             };
             if was.is_some_and(|was| !remains(&was)) {
-                tracing::info!(%node, ?role, "what the node holds is of this log, or adopted");
+                tracing::info!(%node, ?role, "the node's plan matches this log or was adopted");
                 self.foreign.remove(&(node, role));
             }
             return;
@@ -159,7 +160,7 @@ impl Known {
             return;
         }
         let foreign = ForeignPlan { held: held.clone(), why, head: state.head };
-        tracing::error!(%node, ?role, "nothing is pushed to a node: {foreign}");
+        tracing::error!(%node, ?role, "not pushing plans to a node: {foreign}");
         self.foreign.insert((node, role), foreign);
         // Its earlier acknowledgements were for that other log too.
         let observed = self.observed.nodes.get_mut(&node).into_iter();
@@ -425,4 +426,4 @@ fn limit_ports(ports: &Listening) -> Listening {
 }
 
 /// What to do about a node that is apart.
-pub const HINT: &str = "nothing is pushed to the node until an operator adopts that: holdfast cluster adopt";
+pub const HINT: &str = "the node gets no updates until an operator runs: holdfast cluster adopt";

@@ -43,7 +43,7 @@ async fn within(most: ByteSize, headers: &HeaderMap, mut body: Body) -> Result<B
     }
     let wait = REQUEST_BODY_WAIT;
     let Ok(read) = tokio::time::timeout(wait.into(), take(most, &mut body)).await else {
-        return Err(refused(Code::InvalidRequest, format!("the body was not whole within {wait}")));
+        return Err(refused(Code::InvalidRequest, format!("timed out reading the body after {wait}")));
     };
     match read? {
         Some(bytes) => Ok(bytes),
@@ -57,7 +57,7 @@ async fn take(most: ByteSize, body: &mut Body) -> Result<Option<Bytes>> {
     let mut pieces = std::mem::take(body).into_data_stream();
     while let Some(piece) = pieces.next().await {
         let piece =
-            piece.map_err(|error| refused(Code::InvalidRequest, format!("the body broke off: {error}")))?;
+            piece.map_err(|error| refused(Code::InvalidRequest, format!("incomplete body: {error}")))?;
         if first.len() + whole.len() + piece.len() > most.bytes() as usize {
             *body = Body::from_stream(pieces);
             return Ok(None);

@@ -97,7 +97,7 @@ where
 
 /// The answer to a request that was executed before.
 pub(crate) fn already_done(executed: &Executed) -> Response {
-    done(executed.event, "it was done before, by this very request".to_owned()).into_response()
+    done(executed.event, "this request was already executed".to_owned()).into_response()
 }
 
 /// Explains an action, or has its command decided.
@@ -210,7 +210,7 @@ where
             && let Err(error) =
                 http.confirmations.ended(&confirmed, &request, &shown, (ended, &how), problem).await
         {
-            tracing::error!(why = error.problem.detail, "the end of an act could not be written down");
+            tracing::error!(why = error.problem.detail, "cannot record the outcome of a guarded action");
         }
         answer
     });

@@ -60,11 +60,11 @@ impl Local {
         self.socket = None;
         match Self::bind(self.address) {
             Ok(socket) => {
-                tracing::warn!("the socket for clients of this machine was removed; it is back");
+                tracing::warn!("the local client socket was removed; recreated it");
                 self.socket = Some(socket);
             }
             Err(error) => {
-                tracing::warn!(%error, "the socket for clients of this machine cannot be made again")
+                tracing::warn!(%error, "cannot recreate the local client socket")
             }
         }
     }

@@ -69,7 +69,7 @@ impl LogRelay {
         let mut agents = lock(&self.agents);
         match agents.get(&node).map(|agent| agent.try_send(ask)) {
             Some(Ok(())) => Ok(()),
-            Some(Err(mpsc::error::TrySendError::Full(_))) => Err("has more asks waiting than it takes"),
+            Some(Err(mpsc::error::TrySendError::Full(_))) => Err("has too many pending requests"),
             Some(Err(mpsc::error::TrySendError::Closed(_))) => {
                 agents.remove(&node);
                 Err("is not connected")

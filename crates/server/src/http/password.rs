@@ -61,7 +61,7 @@ impl Hashers {
     /// Fails if the queue is full.
     pub(crate) fn place(&self, lane: Lane) -> Result<QueueSlot> {
         let full = |_| {
-            let detail = format!("{} passwords wait to be looked at", PASSWORD_HASH_QUEUE_MAX);
+            let detail = format!("{} password checks are already queued", PASSWORD_HASH_QUEUE_MAX);
             refused(Code::Unavailable, detail)
         };
         let place = self.places[lane as usize].clone().try_acquire_owned().map_err(full)?;
@@ -133,7 +133,7 @@ pub(crate) fn acceptable(password: &Password, name: &str) -> Result<()> {
         return Ok(());
     };
     let problem = holdfast_api::Problem::new(Code::InvalidRequest, why).with_path("password");
-    Err(problem.with_hint("a few random words make a good one").into())
+    Err(problem.with_hint("use a few random words").into())
 }
 
 /// The hash of a new password for the user of this name, if one is given.

@@ -28,7 +28,7 @@ pub(crate) async fn receipt(
         result.unchanged = Some(done.summary);
     }
     if replayed && result.token.is_some() && events.iter().any(is_token) {
-        result.unchanged = Some("executed before; the secret was in the first answer only".to_owned());
+        result.unchanged = Some("executed before; the secret was only in the first response".to_owned());
     }
     result.secret = secret;
     let tag = done.env.and_then(|env| state.envs.get(&env)).map(|env| env.changed).or(configured);

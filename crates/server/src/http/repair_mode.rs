@@ -29,8 +29,8 @@ pub(crate) async fn serve_meanwhile(
 
 async fn unavailable(State(progress): State<Progress>) -> Response {
     let how = progress.borrow().clone().unwrap_or_default();
-    let problem = Problem::new(Code::Unavailable, format!("this server repairs its log: {how}"));
+    let problem = Problem::new(Code::Unavailable, format!("this server is repairing its log: {how}"));
     error::written(
-        problem.with_hint("ask another member; holdfast cluster status there says how this one is"),
+        problem.with_hint("use another member; holdfast cluster status there shows this one's progress"),
     )
 }

@@ -107,7 +107,7 @@ impl<T: Serialize> IntoResponse for Versioned<T> {
     fn into_response(self) -> Response {
         let mut body = Vec::with_capacity(ROOM);
         if let Err(error) = serde_json::to_writer(&mut body, &self.body) {
-            return refused(Code::Internal, format!("the answer is no JSON: {error}")).into_response();
+            return refused(Code::Internal, format!("JSON encoding failed: {error}")).into_response();
         }
         let mut response = Response::new(Body::from(body));
         let headers = response.headers_mut();

@@ -137,7 +137,7 @@ pub async fn serve_with(
     drop(listener);
     let drained = tokio::time::timeout(limits::SERVER_DRAIN.into(), graceful.shutdown()).await;
     if drained.is_err() {
-        tracing::warn!("connections were still open after {}; they are cut", limits::SERVER_DRAIN);
+        tracing::warn!("closing connections still open after {}", limits::SERVER_DRAIN);
     }
     // No connection may outlive the server, since the next server needs its log.
     cut.cancel();
@@ -150,7 +150,7 @@ fn room() -> usize {
     let files = holdfast_rt::open_files(SERVER_CONNECTIONS + SERVER_RESERVED_FDS);
     let room = files.saturating_sub(SERVER_RESERVED_FDS).max(files / 2);
     if room < SERVER_CONNECTIONS {
-        tracing::info!(connections = room, "this process may open {files} files (ulimit -n)");
+        tracing::info!(connections = room, "connections limited by ulimit -n ({files} files)");
     }
     room.min(SERVER_CONNECTIONS)
 }
@@ -194,8 +194,8 @@ impl Connection {
                 let router = Router::new().fallback(speaks_tls);
                 Self { router, ..self }.talk(stream, peer, None).await;
             }
-            Some(Ok(Err(error))) => tracing::debug!(%error,"a connection spoke no TLS that was understood"),
-            Some(Err(_)) => tracing::debug!("a connection did not finish its greeting in time"),
+            Some(Ok(Err(error))) => tracing::debug!(%error,"TLS handshake failed"),
+            Some(Err(_)) => tracing::debug!("TLS handshake timed out"),
             None => {}
         }
     }
@@ -239,8 +239,9 @@ async fn greet(tls: &ApiCertificates, stream: TcpStream) -> io::Result<Greeted> 
 /// The answer to plain HTTP on a TLS port. There is no redirect: clients would keep sending their token in plain text
 /// unnoticed.
 async fn speaks_tls() -> Response {
-    let detail = "this port speaks TLS, and the request came in plain; it was not read";
-    let hint = "https:// instead of http://, with the fingerprint that the server shows: --server https://HOST:PORT#sha256=…";
+    let detail = "plain HTTP request sent to a TLS port; it was not read";
+    let hint = "use https:// instead of http://, with the server's fingerprint: --server \
+        https://HOST:PORT#sha256=…";
     let mut response = error::written(Problem::new(Code::InvalidRequest, detail).with_hint(hint));
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response

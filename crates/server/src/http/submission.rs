@@ -74,13 +74,13 @@ impl Submission {
         let headers = &request.parts.headers;
         let Some(value) = headers.get(routes::IDEMPOTENCY_KEY) else {
             let detail = "a write must have a request id in the Idempotency-Key header";
-            let hint = "send a fresh ULID or UUIDv7, and the same one when you send it again";
+            let hint = "send a fresh ULID or UUIDv7, and reuse it for retries";
             return Err(refused(Code::InvalidRequest, detail).with_hint(hint));
         };
         let text = value.to_str().unwrap_or("not text");
         let id = text.parse().map_err(|error: holdfast_types::ParseError| {
             let problem = Problem::new(Code::InvalidRequestId, error.to_string());
-            problem.with_hint("make a fresh ULID or UUIDv7 for each intent")
+            problem.with_hint("use a fresh ULID or UUIDv7 for each write")
         })?;
         let (hash, copy) = (fingerprint(request)?, Arc::new(http.in_flight.enter(id)));
         Ok(Self { id, precondition: Precondition::of(headers)?, copy, actor, judged, hash })
@@ -94,7 +94,7 @@ impl Submission {
             return Err(refusal(Code::RequestVoided, detail, Some(decided.event)));
         }
         if decided.body != self.hash || decided.principal != self.actor {
-            let detail = format!("request {} was used before, for something else", self.id);
+            let detail = format!("request {} was already used for a different operation", self.id);
             return Err(refusal(Code::RequestIdReused, detail, None));
         }
         match &decided.verdict {
@@ -205,7 +205,7 @@ impl Precondition {
             return Ok(());
         }
         let now = version.map_or("it does not exist".to_owned(), |event| format!("it is at \"{event}\""));
-        Err(refused(Code::PreconditionFailed, format!("If-Match names another state: {now}"))
+        Err(refused(Code::PreconditionFailed, format!("If-Match does not match the current state: {now}"))
             .with_hint("read the current state and try again"))
     }
 
@@ -266,20 +266,20 @@ fn blame_the_log(http: &Http, problem: &mut Problem) {
     let is_of_time = [Code::RequestAhead, Code::RequestExpired].contains(&problem.code);
     if let Some(why) = clocks::of_log(http.core.clocks().log_ahead()).filter(|_| is_of_time) {
         problem.detail.push_str(&format!("; {why}"));
-        problem.hint = Some("send it with a new request id in a while".to_owned());
+        problem.hint = Some("try again later with a new request id".to_owned());
     }
 }
 
 /// The hint for a write that was not executed for a temporary reason.
-const AGAIN: &str = "it was not executed; send it again in a while";
+const AGAIN: &str = "it was not executed; try again later";
 
 fn hint(code: Code) -> Option<&'static str> {
     match code {
         Code::Unavailable | Code::RateLimited => Some(AGAIN),
-        Code::RequestIdReused | Code::RequestVoided => Some("make a new request id for a new intent"),
+        Code::RequestIdReused | Code::RequestVoided => Some("use a new request id for each new operation"),
         Code::RequestExpired => Some(
-            "if it was sent before, look whether it was done; otherwise send it with a new request id, and if that is \
-             too old as well, a clock is wrong: holdfast doctor",
+            "if it was sent before, check whether it was executed; otherwise send it with a new request id, \
+             and if that is too old as well, a clock is wrong: holdfast doctor",
         ),
         Code::Unauthenticated => Some(authorization::NEW_TOKEN),
         Code::RequestAhead => Some("one of the two clocks is wrong: holdfast doctor"),
@@ -312,7 +312,7 @@ pub(crate) fn would_be_refused(rejection: &Rejection) -> ApiError {
 /// The problem code of a refusal.
 fn known(code: &str) -> Code {
     code.parse().unwrap_or_else(|_| {
-        tracing::error!(code, "unknown code of a refusal");
+        tracing::error!(code, "unknown refusal code");
         Code::Conflict
     })
 }
@@ -321,7 +321,7 @@ fn known(code: &str) -> Code {
 fn unavailable(storage_full: bool, why: String) -> Problem {
     let code = if storage_full { Code::StorageFull } else { Code::Unavailable };
     let hint = if storage_full {
-        "free space where the server keeps its data; writes work again by themselves"
+        "free up space in the server's data directory; writes resume automatically"
     } else {
         AGAIN
     };
@@ -336,8 +336,8 @@ mod tests {
     fn disk_full_error_includes_remedy() {
         let full = unavailable(true, "no space".into());
         assert_eq!((full.code, full.outcome), (Code::StorageFull, Outcome::NotExecuted));
-        assert!(full.hint.is_some_and(|hint| hint.contains("free space where the server keeps its data")));
+        assert!(full.hint.is_some_and(|hint| hint.contains("free up space in the server's data")));
         let busy = unavailable(false, "the queue is full".into());
-        assert!(busy.hint.is_some_and(|hint| hint.contains("send it again")));
+        assert!(busy.hint.is_some_and(|hint| hint.contains("try again later")));
     }
 }

@@ -36,7 +36,7 @@ impl<T: AsyncWrite + Unpin> WriteTimeout<T> {
         }
         let wait = self.wait;
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(wait)));
-        let why = "the client does not read what is sent";
+        let why = "write timed out: the client is not reading";
         stalled.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, why)))
     }
 }

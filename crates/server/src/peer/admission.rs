@@ -53,7 +53,7 @@ pub async fn ask_to_join(
         timeout(PEER_HANDSHAKE_TIMEOUT.into(), TlsConnector::from(config(authority)).connect(name, stream));
     let mut stream = greeted
         .await
-        .map_err(|_| unreachable(format!("no greeting within {}", PEER_HANDSHAKE_TIMEOUT)))?
+        .map_err(|_| unreachable(format!("no handshake within {}", PEER_HANDSHAKE_TIMEOUT)))?
         .map_err(|error| {
             TransportError::Refused(format!(
                 "{address} does not belong to the cluster of the join token: {error}"
@@ -68,7 +68,7 @@ pub async fn ask_to_join(
         Ok(Frame { kind: Kind::Admitted, bytes, .. }) => Ok(bytes),
         Ok(Frame { kind: Kind::Parting, bytes, .. }) => Err(TransportError::Refused(text(&bytes))),
         Ok(Frame { kind: Kind::Unclear, bytes, .. }) => Err(TransportError::Lost(text(&bytes))),
-        Ok(Frame { kind, .. }) => Err(TransportError::Refused(format!("it answers with {kind:?}"))),
+        Ok(Frame { kind, .. }) => Err(TransportError::Refused(format!("unexpected response {kind:?}"))),
         Err(error) => Err(lost(error.to_string())),
     }
 }

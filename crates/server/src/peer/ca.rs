@@ -65,7 +65,7 @@ pub enum CaError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// A key or certificate could not be created.
-    #[error("cannot make {what}: {why}")]
+    #[error("cannot create {what}: {why}")]
     Make {
         /// What could not be created.
         what: &'static str,
@@ -93,7 +93,7 @@ pub enum CaError {
 }
 
 const ISSUE_AGAIN: &str = "have a member of the cluster issue a new certificate for this one";
-const ASK_ANOTHER: &str = "certificates can be issued by a member that has it, or take it from a backup";
+const ASK_ANOTHER: &str = "issue certificates on a member that has the file, or restore it from a backup";
 const RESTORE: &str = "take both ca.pem and ca.key from another member or a backup";
 
 /// The host name in a member's certificate.

@@ -136,7 +136,7 @@ impl PeerConnection {
         let unreachable =
             |error: &io::Error| TransportError::Unreachable(format!("{}: {error}", self.address));
         if self.address.is_empty() {
-            return Err(TransportError::Unreachable("no address of it is known".into()));
+            return Err(TransportError::Unreachable("no known address".into()));
         }
         let stream = TcpStream::connect(&self.address).await.map_err(|error| unreachable(&error))?;
         // Small messages must not wait for more data.
@@ -155,7 +155,7 @@ impl PeerConnection {
             }
             Ok(Frame { kind: Kind::Parting, bytes, .. }) => Err(TransportError::Refused(text(&bytes))),
             Ok(Frame { kind, .. }) => {
-                Err(TransportError::Refused(format!("it answers a greeting with {kind:?}")))
+                Err(TransportError::Refused(format!("unexpected handshake response {kind:?}")))
             }
             Err(FrameError::Broken(error)) => Err(self.explain(&error)),
             Err(error) => Err(TransportError::Unreachable(format!("{}: {error}", self.address))),
@@ -262,7 +262,7 @@ async fn receive(mut from: ReadHalf<Stream>, waiting: &PendingRequests, record: 
             Kind::Refusal => waiting.answer(frame.id, Err(TransportError::Refused(text(&frame.bytes)))),
             Kind::Pong => {}
             Kind::Parting => return format!("refused: {}", text(&frame.bytes)),
-            kind => return format!("it answers with {kind:?}"),
+            kind => return format!("unexpected response {kind:?}"),
         }
         record.record_response();
     }
@@ -371,7 +371,7 @@ impl RetryPause {
 
     fn remaining(&self) -> Option<String> {
         let left = self.until?.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())?;
-        Some(format!("{} (tried again in {} ms)", self.why, left.as_millis().max(1)))
+        Some(format!("{} (retrying in {} ms)", self.why, left.as_millis().max(1)))
     }
 }
 
@@ -419,7 +419,7 @@ mod tests {
             TransportError::Unreachable(pause.remaining().expect("it rests")).to_string()
         };
         let silent = result(TransportError::Unreachable("10.0.0.1:7071: refused".into()));
-        assert!(silent.starts_with("cannot be reached: 10.0.0.1:7071: refused (tried again in "), "{silent}");
+        assert!(silent.starts_with("cannot be reached: 10.0.0.1:7071: refused (retrying in "), "{silent}");
         let other = result(TransportError::Refused("another cluster".into()));
         assert!(other.contains("another cluster") && other != silent, "{other}");
     }

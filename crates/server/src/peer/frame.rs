@@ -128,7 +128,7 @@ pub(super) enum FrameError {
     #[error("unknown frame type {0}")]
     Unknown(u8),
     /// Frames of two messages are mixed.
-    #[error("frames of two messages are mixed")]
+    #[error("frames of two messages are interleaved")]
     Mixed,
 }
 
@@ -197,7 +197,7 @@ async fn read_exact(from: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> R
     let read = timeout(PEER_IO_TIMEOUT.into(), from.read_exact(buffer)).await;
     read.map_err(|_| FrameError::Silent)?.map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => {
-            FrameError::Broken(io::Error::new(error.kind(), "the other side closed it"))
+            FrameError::Broken(io::Error::new(error.kind(), "closed by the peer"))
         }
         _ => FrameError::Broken(error),
     })?;
@@ -290,7 +290,7 @@ async fn write_piece(
     bytes: &[u8],
     more: u8,
 ) -> io::Result<()> {
-    let length = u32::try_from(bytes.len()).expect("a piece is short");
+    let length = u32::try_from(bytes.len()).expect("truncated fragment");
     scratch.clear();
     scratch.extend_from_slice(&length.to_le_bytes());
     scratch.extend_from_slice(&frame.id.to_le_bytes());
@@ -308,7 +308,7 @@ pub(super) async fn write_one(to: &mut (impl AsyncWrite + Unpin), frame: &Frame)
 
 async fn with_timeout(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     let silence: Duration = PEER_IO_TIMEOUT.into();
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "the other side reads nothing");
+    let late = || io::Error::new(io::ErrorKind::TimedOut, "the peer is not reading");
     timeout(silence, write).await.unwrap_or_else(|_| Err(late()))
 }
 

@@ -28,12 +28,12 @@ impl Handshake {
 
     /// Decodes a handshake; the error is sent to the peer.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let (version, content) = bytes.split_first().ok_or("an empty greeting")?;
+        let (version, content) = bytes.split_first().ok_or("empty handshake")?;
         if *version != VERSION {
             return Err(format!("it uses protocol version {version}, not {VERSION}"));
         }
         let (cluster, node, mode) =
-            postcard::from_bytes(content).map_err(|error| format!("a greeting: {error}"))?;
+            postcard::from_bytes(content).map_err(|error| format!("invalid handshake: {error}"))?;
         Ok(Self { cluster, node, mode })
     }
 }

@@ -203,7 +203,7 @@ impl Contacts {
         drop(book);
         // A refused peer tries again and again; the same reason is logged once.
         if is_news {
-            tracing::warn!(%from, why, "a connection of another member was refused");
+            tracing::warn!(%from, why, "refused a peer connection");
         }
     }
 
@@ -253,7 +253,7 @@ pub async fn serve(
                 connections.spawn(shutdown.clone().run_until_cancelled_owned(guest));
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection of another member could not be accepted");
+                tracing::warn!(%error, "cannot accept a peer connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -324,7 +324,7 @@ impl PeerServer {
         let answer = match result {
             Ok(admission) => Frame::new(0, Kind::Admitted, admission),
             Err(AdmissionError::Refused(why)) => {
-                self.contacts.record_refusal(from, &format!("it asked to join: {why}"));
+                self.contacts.record_refusal(from, &format!("join request failed: {why}"));
                 Frame::new(0, Kind::Parting, why.into_bytes())
             }
             Err(AdmissionError::Unclear(why)) => Frame::new(0, Kind::Unclear, why.into_bytes()),
@@ -346,7 +346,8 @@ impl PeerServer {
         }
         if mode != self.tls.mode {
             return Err(format!(
-                "{node} runs with failover = {mode:?} and {} with {:?}: write the same into member.toml of both and start them again",
+                "{node} runs with failover = {mode:?} and {} with {:?}: set the same value in member.toml on \
+                 both and restart them",
                 self.tls.node, self.tls.mode
             ));
         }
@@ -373,13 +374,17 @@ impl PeerServer {
         let (heard_in, received) = mpsc::channel(1);
         let why = tokio::select! {
             error = receive_requests(&mut reading, heard_in) => error,
-            sent = write(queue, &mut writing) => return tracing::debug!(%peer, ?sent, "a member hung up"),
+            sent = write(queue, &mut writing) => {
+                return tracing::debug!(%peer, ?sent, "a member closed the connection");
+            }
             why = self.answer(peer, received, &outbox) => Err(why),
         };
         // It is told why, and may reconnect at once.
         let is_lost = matches!(why, Ok(FrameError::Silent));
         let why = match why {
-            Ok(FrameError::Broken(error)) => return tracing::debug!(%peer, %error, "a member hung up"),
+            Ok(FrameError::Broken(error)) => {
+                return tracing::debug!(%peer, %error, "a member closed the connection");
+            }
             Ok(error) => error.to_string(),
             Err(why) => why,
         };
@@ -405,11 +410,11 @@ impl PeerServer {
                         Kind::Request => self.take(peer, frame, &mut under_way, outbox),
                         // If the queue is full, a response on its way serves as a heartbeat.
                         Kind::Ping => drop(outbox.try_send(Frame::new(frame.id, Kind::Pong, Bytes::new()))),
-                        kind => return format!("it asks with {kind:?}"),
+                        kind => return format!("unexpected request {kind:?}"),
                     }
                 }
                 Some(ended) = under_way.join_next() => if let Err(error) = ended {
-                    tracing::error!(%peer, %error, "a message of a member could not be answered");
+                    tracing::error!(%peer, %error, "cannot answer a peer message");
                 },
                 _ = look.tick() => if let Err(why) = self.check_membership(peer) {
                     return why;
@@ -427,7 +432,7 @@ impl PeerServer {
             return;
         }
         if let Some(sender) = self.log.sender(&request.bytes).filter(|sender| *sender != peer) {
-            let why = format!("{peer} says that it is {sender}");
+            let why = format!("{peer} claims to be {sender}");
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
@@ -435,7 +440,7 @@ impl PeerServer {
         under_way.spawn(async move {
             let answer = match log.receive(request.bytes).await {
                 Ok(bytes) if bytes.len() <= PEER_MESSAGE => Frame::new(request.id, Kind::Answer, bytes),
-                Ok(bytes) => refusal(request.id, format!("an answer of {} bytes", bytes.len())),
+                Ok(bytes) => refusal(request.id, format!("response too large: {} bytes", bytes.len())),
                 Err(TransportError::Refused(why)) => refusal(request.id, why),
                 Err(error) => refusal(request.id, error.to_string()),
             };
@@ -458,7 +463,7 @@ async fn receive_requests(
         match reader.read(from).await {
             Ok(frame) => {
                 if to.send(frame).await.is_err() {
-                    return Err("this member takes no more".into());
+                    return Err("this member no longer accepts requests".into());
                 }
             }
             Err(error) => return Ok(error),

@@ -49,7 +49,7 @@ pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<C
     let (http, ChannelRequest { name, kind, secret_url, alerts }) = (&write.http, write.body);
     let url = secret_url.reveal();
     http.webhooks.check(url).await.map_err(|why| {
-        let detail = format!("nothing can be sent to the URL: {why}");
+        let detail = format!("cannot send to the URL: {why}");
         Problem::new(Code::InvalidRequest, detail).with_path("secret_url")
     })?;
     let target =

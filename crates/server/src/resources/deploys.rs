@@ -152,7 +152,7 @@ fn crashes(deploy: &Deploy) -> String {
     let last = deploy.last_failure.as_ref();
     let last = last.map_or_else(String::new, |last| format!(", last {}: {}", last.reason, last.detail));
     let times = if deploy.crashes == 1 { "once".to_owned() } else { format!("{} times", deploy.crashes) };
-    format!("it succeeded, but an instance has ended by itself {times} since{last}")
+    format!("it succeeded, but an instance has exited unexpectedly {times} since{last}")
 }
 
 /// The gaps in which volumes passed to the instances of a deploy.
@@ -178,10 +178,10 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<String> {
         steps.push(format!("{ready} of {wanted} instances are ready, {} placed", new.count()));
     }
     if deploy.failures > 0 {
-        steps.push(format!("{} of {} failures that end it", deploy.failures, deploy.attempts));
+        steps.push(format!("{} of {} attempts failed", deploy.failures, deploy.attempts));
     }
     if draining > 0 {
-        steps.push(format!("{draining} old instances drain"));
+        steps.push(format!("{draining} old instances are draining"));
     }
     steps.extend(handovers(state, id, deploy));
     let missing = state.missing_secrets(deploy);
@@ -198,7 +198,7 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<String> {
             steps.push(format!("next: cut over when all new instances have stayed ready for {stable}"));
             return steps;
         }
-        DeployState::Cutover => "next: done when every edge has let go of the old instances",
+        DeployState::Cutover => "next: done when every edge has drained the old instances",
         DeployState::Succeeded => "done",
         DeployState::Failed => {
             steps.push(format!("given up; {}", plan::serves(state, deploy.env)));

@@ -85,7 +85,7 @@ impl Reader {
 
 fn unreadable(error: &(dyn std::error::Error + 'static)) -> ApiError {
     tracing::error!(error, "events cannot be read");
-    refused(Code::Internal, "the log cannot be read; the server's own log says why")
+    refused(Code::Internal, "the log cannot be read; see the server's log output")
 }
 
 async fn poll(mut reader: Reader, limit: usize, wait: bool, stopping: &Stopping) -> Result<EventPage> {

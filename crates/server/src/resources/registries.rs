@@ -37,7 +37,8 @@ pub(crate) async fn log_in(write: Write<RegistryLoginRequest>, org: OrgId) -> Re
     let is_unfit = |text: &str| text.is_empty() || text.contains(['\0', '\r', '\n']);
     let most = limits::REGISTRY_SECRET_BYTES;
     if is_unfit(&username) || username.contains(':') || secret.is_empty() || secret.len() > most {
-        let why = format!("a login has a user without a colon, and a password of at most {most} bytes");
+        let why =
+            format!("a login requires a user name without a colon and a password of at most {most} bytes");
         return Err(refused(Code::InvalidValue, why));
     }
     let credential = Credential { username: username.clone(), secret };

@@ -53,7 +53,7 @@ fn known(state: &Decided, caller: &Caller, id: RequestId, now: Timestamp) -> Req
     let (verdict, reason, code) = match &decided.verdict {
         Verdict::Executed(_) => (RequestVerdict::Executed, None, None),
         Verdict::Refused { code, text } => (RequestVerdict::Refused, Some(text.clone()), code.parse().ok()),
-        Verdict::Voided => (RequestVerdict::Voided, Some("voided: it may never run".to_owned()), None),
+        Verdict::Voided => (RequestVerdict::Voided, Some("voided: it will never run".to_owned()), None),
     };
     RequestState { event: Some(decided.event), at: Some(decided.at), reason, code, ..nothing(verdict, true) }
 }
@@ -95,7 +95,9 @@ fn undecided(http: &Http, request: RequestId, problem: Problem) -> ApiError {
     };
     let mut problem = problem.with_request(request).with_outcome(outcome);
     problem.hint = match outcome {
-        _ if is_expired => Some("it can never run any more; look at what is there whether it did".to_owned()),
+        _ if is_expired => {
+            Some("it can no longer run; check the current state to see whether it did".to_owned())
+        }
         Outcome::Unknown => Some(format!("holdfast requests void {request}")),
         _ => problem.hint,
     };

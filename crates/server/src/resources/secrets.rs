@@ -149,11 +149,11 @@ fn check(name: &SecretKey, value: &SecretText) -> Result<()> {
     let why = if text.contains('\0') {
         "it has a zero byte; encode binary data, for example with base64".to_owned()
     } else if text.len() > limits::SECRET_VALUE {
-        format!("it has {} bytes, and a secret has at most {}", text.len(), limits::SECRET_VALUE)
+        format!("too large: {} bytes (maximum {})", text.len(), limits::SECRET_VALUE)
     } else {
         return Ok(());
     };
-    Err(refused(Code::InvalidValue, format!("the value of {name} cannot be taken: {why}"))
+    Err(refused(Code::InvalidValue, format!("invalid value for {name}: {why}"))
         .with_path(format!("secrets.{name}")))
 }
 

@@ -16,8 +16,8 @@ use holdfast_types::OrgId;
 const API: &str = "v1";
 
 /// Reported while the disk is full. Reads still work.
-const FULL: &str = "the last write was refused because the disk is full: \
-                    free space where the server keeps its data; writes work again by themselves";
+const FULL: &str = "the last write was refused because the disk is full: free space in the server's data \
+                    directory; writes resume automatically";
 
 fn hex(bytes: [u8; 32]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -86,7 +86,7 @@ fn disk(http: &Http) -> Option<String> {
         cluster.settings().failover == holdfast_api::Failover::Operator && cluster.has_other_voters()
     };
     Some(if cluster.is_some_and(by_operator) {
-        format!("{why}; another member can take them: holdfast cluster handover NODE")
+        format!("{why}; another member can accept writes: holdfast cluster handover NODE")
     } else {
         why
     })
@@ -97,21 +97,21 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
     let head = http.core.head();
     let applied = *http.core.viewed().borrow();
     if http.core.state().cluster.is_empty() {
-        return Err(refused(Code::Unavailable, "the log has not been begun yet"));
+        return Err(refused(Code::Unavailable, "the log is not initialized yet"));
     }
     if !http.core.is_open() {
-        return Err(refused(Code::Unavailable, "the writer of the log has ended"));
+        return Err(refused(Code::Unavailable, "the log writer has stopped"));
     }
     if let Some(why) = http.cluster.as_ref().and_then(|cluster| cluster.why_not_ready(http.core.leads())) {
         return Err(refused(Code::NoQuorum, why)
-            .with_hint("holdfast cluster status says who is there and who is missing"));
+            .with_hint("holdfast cluster status shows which members are reachable"));
     }
     if http.core.queued() >= COMMAND_QUEUE {
-        return Err(refused(Code::Unavailable, "the queue of commands is full"));
+        return Err(refused(Code::Unavailable, "the command queue is full"));
     }
     let quarantined = http.core.with_views(|views| {
         let reason =
-            |name: &str| Some(format!("view {name} stands still: {}", views.quarantined(name)?.fault));
+            |name: &str| Some(format!("view {name} is quarantined: {}", views.quarantined(name)?.fault));
         view::NAMES.iter().find_map(|name| reason(name))
     });
     let reason = disk(&http).or(quarantined).or_else(|| http.core.snapshot_trouble());
@@ -123,7 +123,7 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
         (Some(reason), Some(closed)) => Some(format!("{reason}; {closed}")),
         (reason, closed) => reason.or(closed),
     };
-    let unwritten = |why| format!("the audit cannot be written, and guarded acts are refused: {why}");
+    let unwritten = |why| format!("the audit log cannot be written, and guarded actions are refused: {why}");
     let reason =
         reason.or_else(|| http.audit.error().map(unwritten)).or_else(|| http.audit.missing_warning());
     let body = Ready {
@@ -165,7 +165,7 @@ pub(crate) async fn whoami(read: Read, org: OrgId) -> Result<Whoami> {
     Ok(Whoami {
         principal: caller.actor().to_string(),
         member: person.map(|person| person.name.clone()),
-        role: role.ok_or_else(|| refused(Code::Forbidden, "this token has no role of a user"))?,
+        role: role.ok_or_else(|| refused(Code::Forbidden, "this token has no user role"))?,
         org: state.orgs.get(&org).map(|org| org.name.clone()),
         token,
         expires: token.and_then(|token| state.tokens.get(&token)?.expires),

@@ -29,7 +29,7 @@ impl FromPath for UserRef {
         let id = name.parse::<Name>().ok().and_then(|name| state.person_names.get(&name).copied());
         let found = id.and_then(|id| Some(Self { id, found: state.people.get(&id)?.clone() }));
         let found = found.filter(|user| user.found.org == org);
-        let user = found.ok_or_else(|| missing(format_args!("member {name}")))?;
+        let user = found.ok_or_else(|| missing(format_args!("user {name}")))?;
         // Setting a password or an identity lets the caller log in with that user's role.
         caller.must_cover(user.found.role)?;
         Ok(user)
@@ -107,7 +107,7 @@ fn own(state: &State, caller: &Caller) -> Result<(PersonId, Person)> {
     let found = caller.person(state).and_then(|id| Some((id, state.people.get(&id)?.clone())));
     found.ok_or_else(|| {
         refused(Code::Forbidden, "this token does not belong to a user")
-            .with_hint("holdfast members create NAME creates one")
+            .with_hint("holdfast users create NAME creates one")
     })
 }
 

@@ -56,11 +56,11 @@ pub(crate) async fn create(
         // The namespace must exist now; it may be deleted later.
         if let Some(path) = below.as_ref().filter(|path| state.config.at(org, path).is_none()) {
             let problem = Problem::new(Code::NotFound, format!("namespace {path} does not exist"));
-            let hint = "holdfast config namespaces lists those that do";
+            let hint = "holdfast config namespaces lists the existing ones";
             return Err(problem.with_path("below").with_hint(hint).into());
         }
         http.webhooks.check(&url).await.map_err(|why| {
-            let detail = format!("nothing can be sent to the URL: {why}");
+            let detail = format!("cannot send to the URL: {why}");
             Problem::new(Code::InvalidRequest, detail).with_path("url")
         })?;
         let kinds = events.into_iter().map(Arc::from).collect();

@@ -28,7 +28,7 @@ impl Sender {
         let url = read(url)?;
         match tokio::time::timeout(WEBHOOK_RESPONSE_TIMEOUT.into(), self.0.check(&url)).await {
             Ok(checked) => checked.map_err(|error| refusal(&error)),
-            Err(_) => Err(format!("its host cannot be looked up within {}", WEBHOOK_RESPONSE_TIMEOUT)),
+            Err(_) => Err(format!("DNS lookup timed out after {}", WEBHOOK_RESPONSE_TIMEOUT)),
         }
     }
 

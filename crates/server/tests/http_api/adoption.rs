@@ -101,8 +101,8 @@ async fn node_from_foreign_log_is_untouched_and_listed() {
         "{will}"
     );
     assert!(will.contains(&format!("one: starts 1: {instance} (shop/prod/web)")), "{will}");
-    assert!(will.contains("not heard yet: two"), "{will}");
-    assert!(will.contains("plans up to 3 of log old; plans are made anew, above generation 3"), "{will}");
+    assert!(will.contains("not reported yet: two"), "{will}");
+    assert!(will.contains("plans up to 3 of log old; new plans start above generation 3"), "{will}");
     // Another node is not concerned.
     api.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
     api.node(NODE_TWO).report(Vec::new()).await.expect("accepted");

@@ -167,7 +167,7 @@ async fn unwritable_disk_is_reported_and_server_keeps_working() {
     api.apply("registry.test/shop:1").await;
     let ready = api.owner().read(routes::HEALTH_READY, &[]).await.expect("ready");
     let reason = ready.reason.expect("a reason");
-    assert!(ready.ready && reason.contains("the audit cannot be written"), "{reason}");
+    assert!(ready.ready && reason.contains("the audit log cannot be written"), "{reason}");
     let figures = api.figures().await;
     assert!(figures.contains("\nholdfast_audit_writable 0\n"), "{figures}");
     disk.set_capacity(None);
@@ -236,7 +236,7 @@ async fn removed_members_journal_is_reported_without_failing() {
         journals.iter().map(|journal| (journal.name.as_str(), journal.unread.is_some())).collect();
     assert_eq!(names, [("this server", false), ("two", true)]);
     let why = journals[1].unread.as_deref().expect("why");
-    assert!(why.contains("no member since event "), "{why}");
+    assert!(why.contains("removed at event "), "{why}");
     let all = api.owner().rows(routes::AUDIT_VERIFY, &[]).await.expect("all of them");
     assert_eq!((all[0].removed, all[0].unread.is_some()), (None, false));
     assert!(all[1].removed.is_some() && all[1].unread.is_some(), "{all:?}");

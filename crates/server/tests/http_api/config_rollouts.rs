@@ -113,7 +113,7 @@ async fn rejects_stage_percentage_without_percent_sign() {
     let set = owner.write(routes::CONFIG_STAGES, of, api.id(), &StagesRequest { stages }).await;
     for refused in [written.expect_err("nobody is called 10"), set.expect_err("nobody is called 50")] {
         assert_eq!(refused.code(), Some(Code::InvalidRequest), "{refused}");
-        assert!(refused.to_string().contains("a number is no client"), "{refused}");
+        assert!(refused.to_string().contains("it must not be a number"), "{refused}");
     }
     owner
         .write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &staged("new", "canary-10,10%:10m"))
@@ -374,7 +374,7 @@ async fn server_auto_advances_and_halts_unhealthy_release() {
         .await
         .expect("heard");
     let why = until("it is never paused", async || rollout().await?.paused).await;
-    assert_eq!(why, "1 of 1 clients that have it are not well, as canary: orders fail");
+    assert_eq!(why, "1 of 1 clients that have it are unhealthy, for example canary: orders fail");
     shutdown.cancel();
     running.await.expect("no panic").expect("ends well");
 }

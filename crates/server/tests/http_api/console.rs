@@ -513,7 +513,7 @@ async fn form_visibility_matches_api_permissions() {
         let fields = [&places[..], &[("request_id", &id)]].concat();
         for act in &all {
             let (status, text) = visitor.post(act, &fields).await;
-            let refused = status == StatusCode::FORBIDDEN && text.contains("may not do this; it takes");
+            let refused = status == StatusCode::FORBIDDEN && text.contains("may not do this; it requires");
             assert_eq!(refused, !offered.contains(act), "{role}: {act} is {status}: {text}");
         }
     }
@@ -562,7 +562,7 @@ async fn user_management_and_self_service_forms_work() {
     let ann = [("name", "ann"), ("role", "viewer"), ("password", long)];
     let (status, text) = owner.send("/members", "add-member", &ann).await;
     assert_eq!(status, StatusCode::OK, "{text}");
-    assert!(text.contains("holdfast members create ann --role viewer") && !text.contains(long), "{text}");
+    assert!(text.contains("holdfast users create ann --role viewer") && !text.contains(long), "{text}");
     let enter = async |password: &str| {
         let fields = [("name", "ann"), ("password", password)];
         let first =

@@ -61,9 +61,13 @@ async fn environment_is_deleted_once_as_explained() {
     let explained = explain(&api, ENV).await.expect("explained");
     assert_eq!(explained.act, "envs delete shop/prod");
     let text = format!("{:?} {:?} {}", explained.will, explained.irreversible, explained.facts);
-    for part in
-        ["shop.test", "2 of web", "which is under way, ends as failed", "its release;", &instance.to_string()]
-    {
+    for part in [
+        "shop.test",
+        "2 of web",
+        "which is in progress, is marked as failed",
+        "its release;",
+        &instance.to_string(),
+    ] {
         assert!(text.contains(part), "{part} in {text}");
     }
     let bare =
@@ -228,10 +232,10 @@ async fn node_is_disabled_immediately_and_removed_when_empty() {
 
     let denied = explain(&api, &path("remove")).await.expect_err("it still has instances");
     assert_eq!(denied.code, Code::Denied);
-    assert!(denied.detail.contains("it still stops 2 instances"), "{denied:?}");
+    assert!(denied.detail.contains("it is still stopping 2 instances"), "{denied:?}");
     stopped(&api, NODE_ONE).await;
     let denied = explain(&api, &path("remove")).await.expect_err("its edge has said nothing");
-    assert!(denied.detail.contains("its edge has not said"), "{denied:?}");
+    assert!(denied.detail.contains("its edge has not confirmed"), "{denied:?}");
     let held = Some(plan.name());
     let lease = Lease {
         role: NodeRole::Edge,
@@ -330,7 +334,7 @@ async fn oversized_action_is_reported_before_confirmation() {
     assert_eq!(large.code, Code::TooMany);
     assert_eq!(
         large.hint.as_deref(),
-        Some("delete environments of it first: holdfast envs delete e0 --app shop")
+        Some("delete some of its environments first: holdfast envs delete e0 --app shop")
     );
     for env in ["e0", "e1"] {
         done(&api, &format!("/v1/orgs/main/apps/shop/envs/{env}/delete")).await;

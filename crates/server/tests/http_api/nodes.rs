@@ -162,7 +162,7 @@ async fn no_plan_is_pushed_to_node_ahead_of_log() {
     one.renew(&lease(NodeRole::Agent, beyond)).await.expect("a lease is only noted");
     let error = one.edge_stream(Generation::ZERO).await.map(drop).expect_err("the node is ahead");
     let ClientError::Problem(problem) = error else { panic!("{error}") };
-    assert!(problem.detail.contains("older than what runs"), "{problem:?}");
+    assert!(problem.detail.contains("older than the node's plan"), "{problem:?}");
     assert_eq!(one.report(Vec::new()).await.expect_err("refused").code(), Some(Code::Conflict));
 }
 

@@ -287,7 +287,7 @@ async fn unlinked_subject_gets_hint_and_email_does_not_link() {
     let seen = fixture.log_in("o'stranger").await;
     seen.is_refused_as(Code::LoginUnlinked);
     let hint = format!(
-        "holdfast members link NAME --issuer {} --subject &#39;o&#39;\\&#39;&#39;stranger&#39;",
+        "holdfast users link NAME --issuer {} --subject &#39;o&#39;\\&#39;&#39;stranger&#39;",
         fixture.issuer.url()
     );
     let page = seen.page.replace("&apos;", "&#39;").replace('\'', "&#39;");

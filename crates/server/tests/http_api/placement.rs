@@ -54,7 +54,7 @@ async fn a_stuck_drain_is_listed_explained_and_counted() {
     assert!(api.figures().await.contains("\nholdfast_drains_stuck 0\n"));
     api.owner().order(routes::NODE_DRAIN, &[&"two"], api.id()).await.expect("draining");
     let drain = row(&api, "two").await.drain.expect("it drains").to_string();
-    assert!(drain.starts_with("drain stuck with 1 left: its agent is silent"), "{drain}");
+    assert!(drain.starts_with("drain stuck with 1 left: its agent is unreachable"), "{drain}");
     assert!(api.figures().await.contains("\nholdfast_drains_stuck 1\n"));
     let (org, app, env) = place();
     let explained = api.owner().read(routes::EXPLAIN, &[&org, &app, &env]).await.expect("explained");

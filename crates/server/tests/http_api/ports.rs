@@ -69,7 +69,7 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
     assert_eq!(listens(&api, &[443], &[5432]).await, Some([443, 17_070].into()));
 
     for (client, port, code, next) in [
-        (&owner, 7070, Code::InvalidManifest, "choose another one, as from 10000-29999"),
+        (&owner, 7070, Code::InvalidManifest, "choose another one, for example from 10000-29999"),
         (&owner, 17_070, Code::InvalidManifest, "choose another one"),
         (&developer, 443, Code::InvalidManifest, "choose another one"),
         (&developer, 5433, Code::Forbidden, "choose one from 10000-29999, or have an owner"),

@@ -78,7 +78,7 @@ async fn deploy_list_includes_outcomes() {
         [(3, DeployState::Started, false), (2, DeployState::Failed, true), (1, DeployState::Failed, true)];
     assert_eq!(shown, expected);
     let oldest = &deploys[2];
-    assert!(oldest.reason.as_ref().expect("a reason").contains("took its place"), "{oldest:?}");
+    assert!(oldest.reason.as_ref().expect("a reason").contains("superseded by deploy"), "{oldest:?}");
     let one = api.owner().read(routes::DEPLOY_ONE, &[&org, &app, &env, &oldest.id]).await.expect("the same");
     assert_eq!(one, *oldest);
 }

@@ -390,7 +390,7 @@ async fn lost_node_restore_shows_data_loss_and_needs_confirmation() {
     let window = format!("lost: all that was written from {} to {lost}", backup.at);
     assert_has(
         &explained.irreversible,
-        &[&window, "is fenced for ever", "may still be running the old instance"],
+        &[&window, "is fenced permanently", "may still be running the old instance"],
     );
     assert_eq!(
         (&explained.facts["lost_from"], &explained.facts["lost_to"]),

@@ -437,7 +437,7 @@ async fn plan_shows_changes_and_writes_nothing() {
     let same = api.owner().plan(&name("main"), &request).await.expect("a plan");
     assert!(same.changes.is_empty() && same.release_exists, "{same:?}");
     assert!(same.rolling.is_some(), "the deploy that is to be followed: {same:?}");
-    assert!(!same.warnings.iter().any(|warning| warning.contains("under way")), "{:?}", same.warnings);
+    assert!(!same.warnings.iter().any(|warning| warning.contains("in progress")), "{:?}", same.warnings);
     scale(&api.owner(), api.id(), 5).await.expect("scaled");
     let mut next = shop("registry.test/shop:2");
     next.manifest.processes.get_mut(&name("web")).expect("web").memory =
@@ -445,7 +445,7 @@ async fn plan_shows_changes_and_writes_nothing() {
     let plan = api.owner().plan(&name("main"), &next).await.expect("a plan");
     let shown: Vec<_> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(shown, ["image.ref", "image.digest", "processes.web.memory"]);
-    assert!(plan.warnings.iter().any(|warning| warning.contains("takes its place")), "{:?}", plan.warnings);
+    assert!(plan.warnings.iter().any(|warning| warning.contains("supersedes it")), "{:?}", plan.warnings);
     assert!(
         plan.warnings.iter().any(|warning| warning.contains("web stays scaled to 5")),
         "{:?}",

@@ -320,7 +320,7 @@ pub(crate) fn calm(world: &World) {
 
 fn pause(world: &Arc<World>, node: NodeId, wait: u64) {
     let Some(life) = world.life(node) else { return };
-    world.say(|| format!("{} gets no turn for {wait} ms", number(node)));
+    world.say(|| format!("{} is paused for {wait} ms", number(node)));
     world.count(|tally| tally.pauses += 1);
     let Some(tasks) = SimTasks::here() else { return };
     tasks.stop(life.process);
@@ -412,7 +412,7 @@ pub(crate) async fn promote(world: Arc<World>, node: NodeId) {
 
 /// Ends all faults: every machine has power and space, every process runs, every link is up.
 pub(crate) fn heal(world: &Arc<World>) {
-    world.say(|| "everything is well again".to_owned());
+    world.say(|| "all faults are healed".to_owned());
     world.network().cut.clear();
     calm(world);
     for node in world.nodes() {

@@ -34,7 +34,8 @@ pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> boo
     let moved = moves(world, tasks, old).await;
     writes.abort();
     if !moved {
-        let what = format!("the disk of {} hangs, and nobody else writes within {GOES_ON:?}", number(old));
+        let what =
+            format!("the disk of {} hangs, and no other member writes within {GOES_ON:?}", number(old));
         world.violated(Violation::new(LIVENESS, what));
         return false;
     }

@@ -155,7 +155,7 @@ pub(super) async fn may_be_promoted(world: &Arc<World>, candidate: NodeId) -> bo
             return true;
         }
     }
-    world.violated(Violation::new("liveness", format!("nobody may be promoted within {SILENT:?}")));
+    world.violated(Violation::new("liveness", format!("no member can be promoted within {SILENT:?}")));
     false
 }
 

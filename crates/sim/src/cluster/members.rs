@@ -110,7 +110,7 @@ pub(crate) async fn admit(world: &Arc<World>, era: Era, votes: bool) -> Option<N
     let admitting = Command::Cluster(ClusterCommand::AdmitMember { secret, member: new_member(name, votes) });
     let Some(Answer::Executed { done, .. }) = decided(world, era, admitting).await else { return None };
     let node = done.node?;
-    world.say(|| format!("{} is let in, votes: {votes}", number(node)));
+    world.say(|| format!("{} is added, votes: {votes}", number(node)));
     world.count(|tally| if votes { tally.voters_added += 1 } else { tally.learners_added += 1 });
     world.add_machine(node, Membership { era, recovered_at: None }, None);
     world.start(node);
@@ -140,7 +140,7 @@ async fn remove(world: &Arc<World>, node: NodeId) {
         let without = |log: &ClusterLog| !log.status().members.contains_key(&node);
         let leader = world.decides(era).and_then(|leader| world.running(leader));
         if leader.is_some_and(|(_, log)| without(&log)) {
-            return world.say(|| format!("{} is a member no more", number(node)));
+            return world.say(|| format!("{} is no longer a member", number(node)));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -271,7 +271,7 @@ pub(crate) fn bring_machines(world: &Arc<World>, present: &BTreeSet<NodeId>, era
         return;
     }
     for node in present.difference(&known) {
-        world.say(|| format!("{} was let in unknown to anybody", number(*node)));
+        world.say(|| format!("{} was added without any member knowing", number(*node)));
         world.add_machine(*node, Membership { era, recovered_at: None }, None);
         world.start(*node);
     }

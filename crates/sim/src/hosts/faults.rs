@@ -42,7 +42,7 @@ impl World {
             }
             15..18 => {
                 self.change_leader(soon(now, 8, &self.random));
-                "the leader goes".to_owned()
+                "the leader is lost".to_owned()
             }
             _ if self.machines[place].crash(now, &self.random) => {
                 self.control.tally.crashes += 1;
@@ -92,7 +92,7 @@ impl World {
         let machine = &mut self.machines[dead?];
         machine.lose_power(Timestamp::from_ms(u64::MAX));
         self.control.tally.deaths += 1;
-        self.control.tell(format_args!("{} dies for ever", machine.name));
+        self.control.tell(format_args!("{} fails permanently", machine.name));
         dead
     }
 

@@ -73,7 +73,7 @@ impl World {
             match result {
                 Ok(()) if !is_busy => return Ok(()),
                 _ if self.control.now < end => {}
-                Ok(()) => return Err(Violation::new(converges::NAME, "the planners do not come to rest")),
+                Ok(()) => return Err(Violation::new(converges::NAME, "the planners do not converge")),
                 Err(violation) => {
                     self.explain();
                     return Err(violation);

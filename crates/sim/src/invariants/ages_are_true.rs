@@ -22,9 +22,8 @@ pub fn check(known: &Known, event: EventId, since: Instant) -> Result<(), Violat
         return Ok(());
     }
     let late = since.duration_since(at);
-    let what = format!(
-        "event {event} was read and said to be no older than it was, and event {newest} was known {late:?} before that"
-    );
+    let what =
+        format!("event {event} was read with too low an age: event {newest} was known {late:?} earlier");
     Err(Violation::new(NAME, what))
 }
 

@@ -36,7 +36,7 @@ pub fn read_all(
 pub fn check(head: Head, all: &[Record]) -> Result<(), Violation> {
     for (place, record) in all.iter().enumerate() {
         if record.id.get() != place as u64 + 1 {
-            let what = format!("event {} stands where {} must stand", record.id, place + 1);
+            let what = format!("found event {}, expected {}", record.id, place + 1);
             return Err(Violation::new(NAME, what));
         }
     }

@@ -53,9 +53,11 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
         match by_word {
             _ if failover == Failover::Automatic && request.is_none() => {}
             _ if after_removal || recovered => {}
-            None => return broken(format!("authority moves from {before} by no word: {entry:?}")),
+            None => return broken(format!("authority moves from {before} without confirmation: {entry:?}")),
             Some((place, _)) if !used.insert(place) => {
-                return broken(format!("authority moves from {before} by a word that was used: {entry:?}"));
+                return broken(format!(
+                    "authority moves from {before} with a reused confirmation: {entry:?}"
+                ));
             }
             Some(_) => {}
         }

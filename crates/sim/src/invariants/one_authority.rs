@@ -71,10 +71,10 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
                 return broken(format!("epoch {epoch} is {entry:?}, and was claimed by {claim:?}"));
             }
         } else if entry.epoch != epoch {
-            return broken(format!("an entry of epoch {} stands in epoch {epoch}", entry.epoch));
+            return broken(format!("an entry of epoch {} is in epoch {epoch}", entry.epoch));
         }
         if entry.events > 0 && holder != Some((entry.leader, entry.term)) {
-            return broken(format!("in epoch {epoch} of {holder:?} stand events of {entry:?}"));
+            return broken(format!("epoch {epoch} of {holder:?} contains events of {entry:?}"));
         }
     }
     match observed.claims.last_key_value() {

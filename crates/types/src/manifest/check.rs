@@ -41,20 +41,20 @@ impl Manifest {
             return unsound("schema", format!("is {}, and this Holdfast reads schema {SCHEMA}", self.schema));
         }
         if self.image.reference.is_empty() || self.image.reference.len() > 512 {
-            return unsound("image.ref", "wants 1 to 512 characters");
+            return unsound("image.ref", "expected 1 to 512 characters");
         }
         if self.processes.is_empty() || self.processes.len() > PROCESSES {
-            return unsound("processes", format!("wants 1 to {} processes", PROCESSES));
+            return unsound("processes", format!("expected 1 to {} processes", PROCESSES));
         }
         self.processes.iter().try_for_each(|(name, process)| process.check(name))?;
         if self.routes.len() > limits::ROUTES {
-            return unsound("routes", format!("wants at most {} routes", limits::ROUTES));
+            return unsound("routes", format!("expected at most {} routes", limits::ROUTES));
         }
         let mut taken = BTreeSet::new();
         for (place, route) in self.routes.iter().enumerate() {
             self.check_route(&format!("routes[{place}]"), route)?;
             if !taken.insert(route.key()) {
-                return unsound(format!("routes[{place}]"), "is the same way in as an earlier route");
+                return unsound(format!("routes[{place}]"), "duplicates an earlier route");
             }
             if self.routes[..place].iter().any(|other| other.host == route.host && other.mode != route.mode) {
                 return unsound(
@@ -65,18 +65,18 @@ impl Manifest {
         }
         self.check_volumes()?;
         if self.secrets.required.len() > limits::SECRETS {
-            return unsound("secrets.required", format!("wants at most {} names", limits::SECRETS));
+            return unsound("secrets.required", format!("expected at most {} names", limits::SECRETS));
         }
         let named: BTreeSet<&NamespacePath> = self.config.namespaces.iter().collect();
         if named.len() < self.config.namespaces.len() || named.len() > NAMESPACES {
-            let problem = format!("wants at most {} namespaces, each once", NAMESPACES);
+            let problem = format!("expected at most {} namespaces, each once", NAMESPACES);
             return unsound("config.namespaces", problem);
         }
         if !(1000..=86_400_000).contains(&self.deploy.deadline.as_ms()) {
-            return unsound("deploy.deadline", "wants 1s to 1d");
+            return unsound("deploy.deadline", "expected 1s to 1d");
         }
         if !(1..=100).contains(&self.deploy.attempts) {
-            return unsound("deploy.attempts", "wants 1 to 100");
+            return unsound("deploy.attempts", "expected 1 to 100");
         }
         if self.deploy.settling() >= self.deploy.deadline {
             let problem =
@@ -84,7 +84,7 @@ impl Manifest {
             return unsound("deploy.stable", problem);
         }
         if self.network.allow_from.len() > ALLOWED_ENVS {
-            let problem = format!("wants at most {} environments", ALLOWED_ENVS);
+            let problem = format!("expected at most {} environments", ALLOWED_ENVS);
             return unsound("network.allow_from", problem);
         }
         Ok(())
@@ -95,7 +95,7 @@ impl Manifest {
             let known: Vec<&str> = self.processes.keys().map(Name::as_str).collect();
             return unsound(
                 format!("{path}.process"),
-                format!("no process {:?}; there is {}", route.process, known.join(", ")),
+                format!("no process {:?}; available: {}", route.process, known.join(", ")),
             );
         };
         if !process.ports.iter().any(|port| port.name == route.port) {
@@ -117,20 +117,20 @@ impl Manifest {
 impl Route {
     fn check(&self, path: &str) -> Result<(), Unsound> {
         let at = |key: &str| format!("{path}.{key}");
-        let Some(mode) = self.mode else { return unsound(at("mode"), "wants http, tls or tcp") };
+        let Some(mode) = self.mode else { return unsound(at("mode"), "expected http, tls or tcp") };
         match (mode, &self.host, self.listen) {
             (RouteMode::Tcp, _, None | Some(0)) => {
                 return unsound(at("listen"), "a tcp route needs the port to listen on");
             }
             (RouteMode::Tcp, Some(_), _) => {
-                return unsound(at("host"), "a tcp route carries no host name; leave it out");
+                return unsound(at("host"), "a tcp route has no host name; remove it");
             }
             (RouteMode::Tcp, None, _) => {}
             (RouteMode::Tls, None, _) => {
-                return unsound(at("host"), "a tls route needs the host name it answers to");
+                return unsound(at("host"), "a tls route requires a host name");
             }
             (RouteMode::Http, None, _) => {
-                return unsound(at("host"), "an http route needs the host name it answers to");
+                return unsound(at("host"), "an http route requires a host name");
             }
             (_, _, Some(_)) => return unsound(at("listen"), "only a tcp route has a port of its own"),
             (_, Some(_), None) => {}
@@ -163,10 +163,10 @@ impl HttpOptions {
         ];
         let is_invalid = |(_, wait): &(_, DurationMs)| !(100..=7 * 86_400_000).contains(&wait.as_ms());
         if let Some((key, _)) = waits.into_iter().find(is_invalid) {
-            return unsound(format!("{path}.{key}"), "wants 100ms to 7d");
+            return unsound(format!("{path}.{key}"), "expected 100ms to 7d");
         }
         if self.max_connections == 0 {
-            return unsound(format!("{path}.max_connections"), "wants at least 1");
+            return unsound(format!("{path}.max_connections"), "expected at least 1");
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ impl Process {
             return unsound(
                 at("replicas"),
                 format!(
-                    "is {}; wants 1 to {} (to stop a process: holdfast scale {name}=0)",
+                    "is {}; expected 1 to {} (to stop a process: holdfast scale {name}=0)",
                     self.replicas,
                     limits::REPLICAS
                 ),
@@ -188,13 +188,13 @@ impl Process {
         if self.memory < limits::MEMORY_MIN || self.memory > limits::MEMORY_MAX {
             return unsound(
                 at("memory"),
-                format!("is {}; wants {} to {}", self.memory, limits::MEMORY_MIN, limits::MEMORY_MAX),
+                format!("is {}; expected {} to {}", self.memory, limits::MEMORY_MIN, limits::MEMORY_MAX),
             );
         }
         if self.command.len() + self.args.len() > limits::ARGUMENTS || self.env.len() > limits::ARGUMENTS {
             return unsound(
                 at("command"),
-                format!("wants at most {} arguments and as many variables", limits::ARGUMENTS),
+                format!("expected at most {} arguments and as many variables", limits::ARGUMENTS),
             );
         }
         let has_nul = |text: &String| text.contains('\0');
@@ -210,14 +210,14 @@ impl Process {
             return unsound(at("env"), format!("{key:?} cannot be the name of a variable"));
         }
         if self.ports.len() > PORTS {
-            return unsound(at("ports"), format!("wants at most {} ports", PORTS));
+            return unsound(at("ports"), format!("expected at most {} ports", PORTS));
         }
         let mut names = BTreeSet::new();
         for (place, port) in self.ports.iter().enumerate() {
             if port.port == 0 || !names.insert(&port.name) {
                 return unsound(
                     at(&format!("ports[{place}]")),
-                    "wants a port from 1 to 65535 and a name of its own",
+                    "expected a port from 1 to 65535 and a unique name",
                 );
             }
         }
@@ -226,16 +226,16 @@ impl Process {
         }
         self.placement.check(&at("placement"))?;
         if self.unique && self.replicas > 1 {
-            return unsound(at("replicas"), "wants 0 or 1, because the process is unique");
+            return unsound(at("replicas"), "expected 0 or 1, because the process is unique");
         }
         if self.stop_grace.as_ms() > 3_600_000 {
-            return unsound(at("stop_grace"), "wants at most 1h");
+            return unsound(at("stop_grace"), "expected at most 1h");
         }
         if self.open_files.is_some_and(|count| !(64..=limits::OPEN_FILES_MAX).contains(&count)) {
-            return unsound(at("open_files"), format!("wants 64 to {}", limits::OPEN_FILES_MAX));
+            return unsound(at("open_files"), format!("expected 64 to {}", limits::OPEN_FILES_MAX));
         }
         if !(16..=PIDS_MAX).contains(&self.pids_limit) {
-            return unsound(at("pids_limit"), format!("wants 16 to {}", PIDS_MAX));
+            return unsound(at("pids_limit"), format!("expected 16 to {}", PIDS_MAX));
         }
         Ok(())
     }
@@ -246,10 +246,10 @@ impl Health {
         let at = |key: &str| format!("{path}.{key}");
         match (&self.port, self.kind) {
             (Some(_), HealthKind::Exec) => {
-                return unsound(at("port"), "an exec probe asks no port; leave it out");
+                return unsound(at("port"), "an exec probe has no port; remove it");
             }
             (None, HealthKind::Exec) => {}
-            (None, _) => return unsound(path, "wants the name of the port to ask: port = \"http\""),
+            (None, _) => return unsound(path, "expected the name of the port to probe: port = \"http\""),
             (Some(port), _) if !ports.contains(port) => {
                 return unsound(at("port"), format!("the process has no port {port:?}"));
             }
@@ -275,7 +275,7 @@ impl Health {
             return unsound(at(&format!("headers.{name}")), "cannot be sent as an HTTP header");
         }
         if self.host.as_deref().is_some_and(|host| host.is_empty() || !is_header("host", host)) {
-            return unsound(at("host"), "wants a host name, with a port if it needs one");
+            return unsound(at("host"), "expected a host name with an optional port");
         }
         match (self.command.is_empty(), self.kind == HealthKind::Exec) {
             (true, true) => {
@@ -285,10 +285,10 @@ impl Health {
             _ => {}
         }
         if self.interval.as_ms() < 100 || self.timeout.as_ms() < 10 {
-            return unsound(path, "wants an interval of at least 100ms and a timeout of at least 10ms");
+            return unsound(path, "expected an interval of at least 100ms and a timeout of at least 10ms");
         }
         if self.grace.as_ms() == 0 {
-            return unsound(at("grace"), "wants the time within which it becomes ready, as in \"10s\"");
+            return unsound(at("grace"), "expected the time allowed to become ready, as in \"10s\"");
         }
         Ok(())
     }

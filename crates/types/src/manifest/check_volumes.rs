@@ -36,7 +36,7 @@ impl Manifest {
             let at = |key: &str| format!("volumes[{place}].{key}");
             if !self.processes.contains_key(&volume.process) {
                 let known: Vec<&str> = self.processes.keys().map(Name::as_str).collect();
-                let problem = format!("no process {:?}; there is {}", volume.process, known.join(", "));
+                let problem = format!("no process {:?}; available: {}", volume.process, known.join(", "));
                 return unsound(at("process"), problem);
             }
             volume.check(&format!("volumes[{place}]"))?;
@@ -84,13 +84,15 @@ impl Volume {
     pub fn path_problem(path: &str) -> Option<String> {
         let is_unclean = |part: &str| matches!(part, "" | "." | "..");
         let problem = match path.strip_prefix('/') {
-            None => "wants an absolute path, as in \"/data\"",
+            None => "expected an absolute path, as in \"/data\"",
             Some("") => "a volume cannot replace the whole image; choose a directory, as in \"/data\"",
             Some(rest) if rest.split('/').any(is_unclean) => {
-                "wants a path without ., .., // or a / at its end"
+                "expected a path without ., .., // or a trailing /"
             }
-            Some(_) if path.contains(char::is_control) => "wants a path without control characters",
-            Some(_) if path.len() > PATH_BYTES => return Some(format!("wants at most {PATH_BYTES} bytes")),
+            Some(_) if path.contains(char::is_control) => "expected a path without control characters",
+            Some(_) if path.len() > PATH_BYTES => {
+                return Some(format!("expected at most {PATH_BYTES} bytes"));
+            }
             Some(_) => {
                 let taken = RESERVED.into_iter().find(|taken| Self::overlap(taken, path))?;
                 return Some(format!("Holdfast mounts {taken} in instances; choose a path beside it"));
@@ -111,7 +113,7 @@ impl Volume {
             }
         };
         let problem =
-            "wants USER or USER:GROUP, as numbers or as names of the image: \"999:999\", \"postgres\"";
+            "expected USER or USER:GROUP, as numbers or as names of the image: \"999:999\", \"postgres\"";
         (!owner.splitn(2, ':').all(is_valid)).then(|| problem.to_owned())
     }
 
@@ -121,7 +123,8 @@ impl Volume {
             return unsound(at("path"), problem);
         }
         if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&self.size) {
-            let problem = format!("is {}; wants {} to {}", self.size, limits::VOLUME_MIN, limits::VOLUME_MAX);
+            let problem =
+                format!("is {}; expected {} to {}", self.size, limits::VOLUME_MIN, limits::VOLUME_MAX);
             return unsound(at("size"), problem);
         }
         if let Some(problem) = self.owner.as_deref().and_then(Self::owner_problem) {
@@ -138,14 +141,20 @@ impl BackupPolicy {
         let at = |key: &str| format!("{path}.{key}");
         for (key, interval) in [("every", self.every), ("verify_every", self.verify_interval())] {
             if !(VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
-                return unsound(at(key), format!("wants {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN));
+                return unsound(
+                    at(key),
+                    format!("expected {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN),
+                );
             }
         }
         if !(1..=limits::VOLUME_BACKUPS).contains(&self.keep) {
-            return unsound(at("keep"), format!("is {}; wants 1 to {}", self.keep, limits::VOLUME_BACKUPS));
+            return unsound(
+                at("keep"),
+                format!("is {}; expected 1 to {}", self.keep, limits::VOLUME_BACKUPS),
+            );
         }
         if self.rate.is_some_and(|rate| rate < RATE_MIN) {
-            return unsound(at("rate"), format!("wants at least {RATE_MIN}; leave it out for no limit"));
+            return unsound(at("rate"), format!("expected at least {RATE_MIN}; leave it out for no limit"));
         }
         check_command(at("verify"), &self.verify)
     }
@@ -153,13 +162,13 @@ impl BackupPolicy {
 
 fn check_command(path: String, command: &[String]) -> Result<(), Unsound> {
     if command.len() > limits::ARGUMENTS {
-        return unsound(path, format!("wants at most {} arguments", limits::ARGUMENTS));
+        return unsound(path, format!("expected at most {} arguments", limits::ARGUMENTS));
     }
     if command.iter().any(|word| word.contains('\0')) {
         return unsound(path, "a NUL character cannot be passed to a program");
     }
     if command.first().is_some_and(String::is_empty) {
-        return unsound(path, "wants the program first, as in [\"/bin/sync\"]");
+        return unsound(path, "expected the program first, as in [\"/bin/sync\"]");
     }
     Ok(())
 }

@@ -47,7 +47,7 @@ impl Placement {
     pub(super) fn check(&self, path: &str) -> Result<(), Unsound> {
         for (key, labels) in [("require", &self.require), ("prefer", &self.prefer)] {
             if labels.len() > limits::NODE_LABELS {
-                let problem = format!("wants at most {} labels", limits::NODE_LABELS);
+                let problem = format!("expected at most {} labels", limits::NODE_LABELS);
                 return Err(Unsound { path: format!("{path}.{key}"), problem });
             }
         }

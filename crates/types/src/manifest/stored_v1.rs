@@ -173,7 +173,7 @@ pub fn serialize<S: Serializer>(manifest: &Manifest, to: S) -> Result<S::Ok, S::
         return manifest.serialize(to);
     }
     let first = narrowed(manifest)
-        .ok_or_else(|| ser::Error::custom("the first form of a manifest cannot say this"))?;
+        .ok_or_else(|| ser::Error::custom("the manifest cannot be represented in format version 1"))?;
     first.serialize(to)
 }
 

@@ -19,7 +19,7 @@ impl FromStr for EnvLabel {
             ParseError::new(
                 "environment",
                 text,
-                "wants the names of an app and its environment, as in \"shop/prod\"",
+                "expected the names of an app and its environment, as in \"shop/prod\"",
             )
         };
         let (app, env) = text.split_once('/').unwrap_or((text, ""));
@@ -63,7 +63,7 @@ impl FromStr for StatusCodes {
             ParseError::new(
                 "list of status codes",
                 text,
-                "wants codes and ranges from 100 to 599, as in \"200-299,401\"",
+                "expected codes and ranges from 100 to 599, as in \"200-299,401\"",
             )
         })
     }

@@ -184,7 +184,7 @@ struct Taken {
 
 /// The line about a gap.
 fn missing() -> Line {
-    let text = "holdfast: lines are missing here: they were removed before this receiver took them";
+    let text = "holdfast: lines are missing here: they were removed before delivery to this receiver";
     let at = SystemClock.now().as_ms() * 1_000_000;
     Line { at, stream: LogStream::Stderr, text: text.into(), ends: true }
 }

@@ -103,12 +103,12 @@ pub(crate) async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Deliv
         }
         backoff.reset();
         if delivery.stalled.swap(0, Relaxed) > 0 {
-            tracing::info!(to = %to, "logs are delivered again");
+            tracing::info!(to = %to, "log delivery resumed");
         }
         delivery.gaps.fetch_add(batch.gaps, Relaxed);
         if let Some(offsets) = batch.offsets {
             if let Err(error) = offsets.write(&path) {
-                tracing::warn!(to = %to, %error, "cannot store what was delivered; a restart sends it again");
+                tracing::warn!(to = %to, %error, "cannot store the cursor; a restart will resend lines");
             }
             collector.offsets = offsets;
         }

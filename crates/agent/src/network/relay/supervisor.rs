@@ -113,7 +113,7 @@ impl RelaySupervisor {
             process.ended().await;
             add_one(&self.restarts);
             tracing::warn!(
-                "the relay of IPv4-only instances has ended, and its connections with it; it is started again"
+                "the relay of IPv4-only instances exited and dropped its connections; restarting it"
             );
             *self.running.lock() = None;
             let _turn = self.change.lock().await;

@@ -208,7 +208,7 @@ async fn back_up(
     let own = Arc::clone(volume);
     let removed = blocking(move || own.context.pool.delete_snapshot(own.id, holdfast_pool::Snapshot::Backup));
     if let Err(error) = removed.await {
-        tracing::warn!(volume = %volume.id, %error, "the snapshot of a backup stays until the next one");
+        tracing::warn!(volume = %volume.id, %error, "cannot remove the backup's snapshot; retrying later");
     }
     let backup = backup?;
     let listed = repository.call(holdfast_restic::Repository::list).await?;

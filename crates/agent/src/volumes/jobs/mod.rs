@@ -62,7 +62,7 @@ static BACKGROUND: LazyLock<Runtime> = LazyLock::new(|| {
     // Not relative to the current priority: these threads start each other.
     let lower = || {
         if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10) {
-            tracing::debug!(%error, "a thread keeps its priority");
+            tracing::debug!(%error, "cannot lower thread priority");
         }
     };
     let mut builder = Builder::new_multi_thread();
@@ -143,9 +143,9 @@ impl Node {
     pub(super) fn counters(&self) -> Vec<(&'static str, &'static str, u64)> {
         let Self { backups, verifications, .. } = self;
         let all = [
-            ("volume_backups_total", "Backups of volumes, also failed ones.", &backups.all),
+            ("volume_backups_total", "Volume backups, including failures.", &backups.all),
             ("volume_backup_failures_total", "Backups of volumes that failed.", &backups.failed),
-            ("volume_verifications_total", "Verifications of backups, also failed ones.", &verifications.all),
+            ("volume_verifications_total", "Backup verifications, including failures.", &verifications.all),
             ("volume_verification_failures_total", "Verifications that failed.", &verifications.failed),
         ];
         all.map(|(name, help, counter)| (name, help, counter.load(Relaxed))).into()
@@ -227,7 +227,7 @@ async fn run_backups(volume: &Arc<Volume>, cancel: &CancellationToken) {
             Some(Next::Run(job, task)) => match run_job(volume, job, task, cancel).await {
                 Ok(()) => continue,
                 Err(error) => {
-                    tracing::error!(volume = %volume.id, ?job, %error, "cannot record a job; it is repeated");
+                    tracing::error!(volume = %volume.id, ?job, %error, "cannot record a job; it will rerun");
                     VOLUME_BACKUP_RETRY.0.into()
                 }
             },
@@ -329,7 +329,7 @@ impl Planner {
                 }
             });
             if let Err(error) = retry.await {
-                tracing::warn!(volume = %volume.id, %error, "failed backups are not repeated early");
+                tracing::warn!(volume = %volume.id, %error, "cannot reschedule failed backups");
             }
         }
         (self.store, self.refreshed) = (store, Some(Instant::now()));

@@ -46,7 +46,7 @@ pub(super) async fn fill(
 ) -> Result<(), Failed> {
     let (size, name) = (backup.size, short(&backup.id).to_owned());
     if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
-        return Err(format!("backup {name} is not of a volume: its image has {size}").into());
+        return Err(format!("backup {name} is not a volume backup: its image has {size}").into());
     }
     let (own, backup) = (Arc::clone(volume), backup.clone());
     let filled = repository.call(move |repository| {

@@ -53,7 +53,7 @@ pub(super) async fn run(
     if let Err(error) =
         background(move || Ok(own.context.pool.delete(holdfast_pool::Image::Aside(own.id))?)).await
     {
-        tracing::warn!(volume = %volume.id, %error, "the copy of a verification stays until the next one");
+        tracing::warn!(volume = %volume.id, %error, "cannot remove the verification copy; retrying later");
     }
     if cancel.is_cancelled() {
         return Ok(());
@@ -182,7 +182,7 @@ async fn run_command(
 ) -> Result<(), OneOffError> {
     let not_run = |why: &dyn std::fmt::Display| OneOffError::NotRun(why.to_string());
     let Some(Writer { id, mut spec }) = volume.record().writer.clone() else {
-        return Err(not_run(&"no instance has had the volume yet, so its image is not known"));
+        return Err(not_run(&"no instance has used the volume yet, so its image is unknown"));
     };
     let context = &volume.context;
     let prepare = async {

@@ -125,7 +125,7 @@ pub(super) fn edits(form: &FormData) -> Value {
 pub(super) fn json_fault(text: &str) -> Option<String> {
     match exact_json::read::<Value>(text.as_bytes()) {
         Ok(value) if !exact_json::is_lost(&value) => None,
-        Ok(_) => Some(format!("cannot be taken: {}", exact_json::LOST)),
+        Ok(_) => Some(format!("is invalid: {}", exact_json::LOST)),
         Err(error) => Some(format!("is not JSON: {error}")),
     }
 }
@@ -490,7 +490,7 @@ mod tests {
         };
         let text = render(&found).into_string();
         for part in
-            ["this holds", "&lt;ann&gt;", "- c\n      + &lt;b&gt;", "holdfast config explain shop/prod motd"]
+            ["in effect", "&lt;ann&gt;", "- c\n      + &lt;b&gt;", "holdfast config explain shop/prod motd"]
         {
             assert!(text.contains(part), "{part}: {text}");
         }

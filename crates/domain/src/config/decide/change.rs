@@ -148,7 +148,7 @@ impl Case<'_> {
             u64::from(CONFIG_CHANGE_REVISIONS_MAX),
         )?;
         at_most(
-            "keys that are taken out of one change",
+            "keys removed from one change",
             dropped.len() as u64,
             limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
         )?;
@@ -178,7 +178,7 @@ impl Case<'_> {
         let (change, namespace, by) = (self.id, self.at(), self.by);
         let (title, dropped) = (title.cloned(), dropped.to_vec());
         let edited = ConfigEvent::Edited { change, namespace, by, title, edits, dropped, rebased };
-        Ok(one_event(edited, format!("edited {}, which is a draft now", self.label())))
+        Ok(one_event(edited, format!("edited {}, which is now a draft", self.label())))
     }
 
     fn submit(&self) -> Result<Decision, Rejection> {
@@ -239,7 +239,7 @@ impl Case<'_> {
             false => return Err(ConfigRefusal::NoMember { path }.into()),
         }
         if self.change.approvals.iter().any(|approval| approval.by == self.by) {
-            return Ok(done(Vec::new(), "approved before"));
+            return Ok(done(Vec::new(), "already approved"));
         }
         let given = self.change.approvals.len() as u64 + 1;
         at_most("approvals of one change", given, u64::from(CONFIG_APPROVALS))?;

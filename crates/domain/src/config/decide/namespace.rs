@@ -42,7 +42,7 @@ pub(super) fn create(
     };
     let depth = parent.map_or(0, |parent| state.config.chain(parent).count());
     at_most(
-        "namespaces that inherit one from another",
+        "levels of namespace inheritance",
         depth as u64 + 1,
         limits::CONFIG_INHERITANCE_DEPTH_MAX as u64,
     )?;
@@ -78,7 +78,7 @@ pub(super) fn set(
         let depth = state.config.chain(parent).count()
             + height(state, namespace, limits::CONFIG_INHERITANCE_DEPTH_MAX);
         at_most(
-            "namespaces that inherit one from another",
+            "levels of namespace inheritance",
             depth as u64,
             limits::CONFIG_INHERITANCE_DEPTH_MAX as u64,
         )?;
@@ -105,7 +105,7 @@ pub(super) fn set(
     }
     let before = rules(state, found.parent, &found.settings);
     let note = if rules(state, parent, &settings).are_looser_than(&before) {
-        ": less is reviewed there than before"
+        ": its review rules are now less strict"
     } else {
         ""
     };
@@ -198,8 +198,8 @@ fn check_settings(
     at_most("values of a namespace", u64::from(entries), u64::from(limits::CONFIG_ENTRIES))?;
     let bytes = settings.bytes.unwrap_or_default().bytes();
     at_most("bytes of values of a namespace", bytes, limits::CONFIG_BYTES.bytes())?;
-    let reviewers = settings.reviewers.as_ref().map(|these| (these, "reviewers", "could publish nothing"));
-    let writers = writers.map(|these| (these, "writers", "could take no values"));
+    let reviewers = settings.reviewers.as_ref().map(|these| (these, "reviewers", "could not publish"));
+    let writers = writers.map(|these| (these, "writers", "could not be written to"));
     reviewers.into_iter().chain(writers).try_for_each(|named| check_people(state, org, named))
 }
 

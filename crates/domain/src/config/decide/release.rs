@@ -69,7 +69,7 @@ pub(super) fn prepare_edits(
     let mut bytes = 0;
     for Edit { key, put, expect } in edits {
         if !seen.insert(key) {
-            return Err(Rejection::Invalid { what: format!("the key {key}"), why: "is named twice" });
+            return Err(Rejection::Invalid { what: format!("the key {key}"), why: "is given twice" });
         }
         let base = found.entries.get(key).map_or(0, |entry| entry.version);
         match expect {
@@ -96,11 +96,7 @@ pub(super) fn check_versions(
     versions: &[(ConfigKey, u32)],
 ) -> Result<(), Rejection> {
     let found = find_namespace(state, namespace)?;
-    at_most(
-        "keys that are compared at once",
-        versions.len() as u64,
-        limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
-    )?;
+    at_most("keys in one comparison", versions.len() as u64, limits::CONFIG_KEYS_PER_WRITE_MAX as u64)?;
     let others = versions.iter().filter_map(|(key, wanted)| other_than(found, key, *wanted));
     let mismatches: Vec<Mismatch> = others.collect();
     if mismatches.is_empty() { Ok(()) } else { Err(ConfigRefusal::Versions(mismatches).into()) }
@@ -208,7 +204,7 @@ fn fits(
         at_most(format!("values of {}", found.path), u64::from(values), u64::from(policy.entries))?;
     }
     at_most(
-        format!("keys that {} ever had", found.path),
+        format!("current and deleted keys of {}", found.path),
         keys as u64,
         limits::CONFIG_LIFETIME_KEYS_MAX as u64,
     )?;

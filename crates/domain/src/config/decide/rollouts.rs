@@ -37,11 +37,11 @@ pub(super) fn set(
         return Ok(done(Vec::new(), "nothing to change"));
     }
     let how = match stages {
-        None => "as is inherited".to_owned(),
-        Some(stages) if stages.is_empty() => "to everybody at once".to_owned(),
+        None => "as inherited".to_owned(),
+        Some(stages) if stages.is_empty() => "to all clients at once".to_owned(),
         Some(stages) => format!("in stages: {stages}"),
     };
-    let summary = format!("releases of {} go out {how}", found.path);
+    let summary = format!("releases of {} roll out {how}", found.path);
     Ok(one_event(ConfigEvent::StagesSet { namespace, stages: stages.cloned() }, summary))
 }
 
@@ -66,7 +66,7 @@ pub(super) fn step(
     let is_stop = matches!(step, RolloutStep::Pause { .. } | RolloutStep::Abort { .. });
     let stops = is_stop && caller_is_operator(state, context.actor);
     if context.actor != Actor::System && !writes && !stops {
-        require_reviewer(state, &policy, namespace, "say how a release goes out", context)?;
+        require_reviewer(state, &policy, namespace, "control rollouts", context)?;
     }
     let (by, path) = (author_of(state, context.actor), &found.path);
     match step {

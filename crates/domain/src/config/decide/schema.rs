@@ -233,7 +233,8 @@ fn check_required(
             None => required.iter().collect(),
         };
         looked += keys.len() as u64;
-        let what = "values that schemas require there and below; take away fewer at once, or move less";
+        let what = "required values to check in this namespace and its children; remove or move fewer at \
+                    once";
         at_most(what, looked, CONFIG_REQUIRED_CHECKS_MAX)?;
         checks.push((id, path, keys));
     }
@@ -241,7 +242,7 @@ fn check_required(
         let is_lost =
             |key: &&ConfigKey| state.config.is_there_for_all(id, key) && !after.is_there_for_all(id, key);
         if let Some(key) = keys.into_iter().find(is_lost) {
-            let violations = format!("{key}: it is required, and would be gone");
+            let violations = format!("{key}: it is required and would be removed");
             return Err(ConfigRefusal::Violates { path: path.clone(), violations }.into());
         }
     }
@@ -254,8 +255,8 @@ struct Steps(u64);
 impl Steps {
     fn take(&mut self, more: u64) -> Result<(), Rejection> {
         self.0 = self.0.saturating_add(more);
-        let what = "steps of schemas and their patterns over these values, there and below; \
-                    write fewer or shorter ones at once, or move less";
+        let what = "schema validation steps for this namespace and its children; write fewer or shorter \
+                    values at once, or move fewer namespaces";
         at_most(what, self.0, CONFIG_SCHEMA_TOTAL_STEPS)
     }
 }

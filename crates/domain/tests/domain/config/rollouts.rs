@@ -330,7 +330,7 @@ fn rollout_pauses_when_unhealthy_and_resumes_on_request() {
     watcher.says("c2", Some("slow"));
     assert_eq!(watcher.wait(1), Some(0));
     let why = watcher.paused().expect("it is paused");
-    assert_eq!(why, "2 of 11 clients that have it are not well, as c1: slow");
+    assert_eq!(why, "2 of 11 clients that have it are unhealthy, for example c1: slow");
     assert_eq!(watcher.wait(100), Some(0));
     let (ann, shop) = (watcher.desk.ann, watcher.shop);
     watcher.desk.rollout(ann, shop, RolloutStep::Resume).expect("goes on");
@@ -367,7 +367,7 @@ fn node_is_unhealthy_when_consuming_instance_fails() {
     watcher.wait(1);
     let why = watcher.paused().expect("it is paused");
     let down = "one: web of shop/prod was ready and is down: exited";
-    assert_eq!(why, format!("1 of 1 clients that have it are not well, as {down}"));
+    assert_eq!(why, format!("1 of 1 clients that have it are unhealthy, for example {down}"));
     // After a manual step, earlier failures do not count against the rollout.
     watcher.wait(1);
     let (ann, shop) = (watcher.desk.ann, watcher.shop);
@@ -395,7 +395,7 @@ fn silent_client_is_unhealthy_unless_it_exited() {
     assert_eq!((watcher.wait(89), watcher.paused()), (Some(0), None), "a word may be lost");
     watcher.wait(1);
     let why = watcher.paused().expect("it is paused");
-    assert_eq!(why, "1 of 1 clients that have it are not well, as canary: it has fallen silent");
+    assert_eq!(why, "1 of 1 clients that have it are unhealthy, for example canary: it stopped reporting");
     watcher.wait(1);
     watcher.desk.rollout(watcher.desk.ann, shop, RolloutStep::Resume).expect("goes on");
     assert_eq!((watcher.wait(1), watcher.paused()), (Some(0), None), "it goes on without that client");
@@ -415,7 +415,7 @@ fn client_silent_before_release_is_not_counted_as_failed() {
     watcher.says("one", None);
     assert_eq!(watcher.wait(60), Some(1));
     watcher.wait(30);
-    assert!(watcher.paused().is_some_and(|why| why.ends_with("one: it has fallen silent")));
+    assert!(watcher.paused().is_some_and(|why| why.ends_with("one: it stopped reporting")));
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn rejects_inheritance_cycle_and_removing_used_parent() {
     let front = refusal(desk.namespace_from("other/prod", Inherits::From(prod), Settings::default()));
     assert_eq!(front.to_string(), "other/prod has no parent: create other first");
     let taken = refusal(desk.namespace_from("shop", Inherits::Front, Settings::default()));
-    assert_eq!(taken.to_string(), "shop exists already");
+    assert_eq!(taken.to_string(), "shop already exists");
     let delete = |desk: &Desk, namespace| ConfigCommand::DeleteNamespace {
         namespace,
         shown: Content::of_namespace(&desk.sim.state, namespace),
@@ -192,15 +192,15 @@ fn values_are_canonicalized_and_invalid_ones_rejected() {
     good(ValueKind::Secret, "-----BEGIN KEY-----\n", "-----BEGIN KEY-----\n");
     for (kind, text, why) in [
         (ValueKind::Number, "twelve", "it is not a number"),
-        (ValueKind::Number, "\"12\"", "it is other JSON"),
+        (ValueKind::Number, "\"12\"", "it is JSON of another type"),
         (ValueKind::Number, "18446744073709551616", "would lose digits"),
         (ValueKind::Json, r#"{"a\"":["1",-9223372036854775809]}"#, "would lose digits"),
         (ValueKind::Number, "1e999", "number out of range"),
         (ValueKind::Boolean, "yes", "it is not a boolean"),
         (ValueKind::Json, "{", "EOF while parsing"),
-        (ValueKind::Json, r#"{"a":1,"a":2}"#, "\"a\" is there twice"),
+        (ValueKind::Json, r#"{"a":1,"a":2}"#, "duplicate key \"a\""),
         (ValueKind::String, "a\nb", "character 1 is a control character"),
-        (ValueKind::Secret, "a\0b", "encode what is no text"),
+        (ValueKind::Secret, "a\0b", "encode binary data"),
         (ValueKind::Secret, &"x".repeat(limits::SECRET_VALUE + 1), "more than 64 KiB"),
     ] {
         let found = kept(kind, text).expect_err(text);
@@ -284,7 +284,7 @@ fn rejects_removing_inherited_key_required_by_descendant() {
     desk.write(prod, &gone(Put::Inherit)).expect("the one of shop is inherited then");
     for put in [Put::Delete, Put::Inherit] {
         let refused = refusal(desk.write(shop, &gone(put))).to_string();
-        let why = "the schema of shop/prod/eu forbids it: host: it is required, and would be gone";
+        let why = "the schema of shop/prod/eu forbids it: host: it is required and would be removed";
         assert_eq!(refused, why);
     }
     let hidden = refusal(desk.write(prod, &gone(Put::Delete)));
@@ -374,7 +374,7 @@ fn validation_errors_for_large_value_are_bounded() {
     let many = vec![r#"{"type": "string"}"#; 4990].join(",");
     schema(&mut desk, shop, &format!(r#"{{"properties": {{"list": {{"items": {{"anyOf": [{many}]}}}}}}}}"#))
         .expect("a schema");
-    for (items, why) in [(5000, "too large to say where"), (2, "(at /0)")] {
+    for (items, why) in [(5000, "too large to locate the error"), (2, "(at /0)")] {
         let text = format!("[{}]", vec!["1"; items].join(","));
         let list = Edit { key: key("list"), put: value(ValueKind::Json, &text), expect: None };
         let refused = refusal(desk.write(shop, &[list])).to_string();

@@ -41,7 +41,7 @@ pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
     let dir = data_dir.join("log");
     let found = wal::position(&disk, &dir).map_err(|error| log_failure(&error))?;
     if let Some(epoch) = found.fenced {
-        print(form, &found, epoch, "was fenced before");
+        print(form, &found, epoch, "was already fenced");
         return Ok(());
     }
     let explained = explained(&found);
@@ -86,7 +86,8 @@ fn explained(found: &Position) -> Explained {
         act: format!("cluster fence {}", found.node),
         will: vec![
             format!("mark node {} as fenced in epoch {}", found.node, found.committed.epoch),
-            "have it sequence nothing until it learns of a higher epoch, also after a restart".to_owned(),
+            "stop it from sequencing writes until it learns of a higher epoch, also after a restart"
+                .to_owned(),
         ],
         touches: vec![format!("node {} of cluster {}; no other server", found.node, found.cluster)],
         irreversible: vec!["only a higher epoch lifts the mark".to_owned()],

@@ -23,7 +23,7 @@ pub struct RepairBackupsArgs {
     pub to: String,
     #[command(flatten)]
     pub key: KeyArgs,
-    /// The cluster that keeps the place; needed if the key decrypts backups of several clusters
+    /// The cluster that keeps the destination; needed if the key decrypts backups of several clusters
     #[arg(long, value_name = "CLUSTER")]
     pub owner: Option<String>,
     #[command(flatten)]
@@ -96,7 +96,7 @@ fn explained(to: &str, found: &Parting) -> Explained {
         irreversible: Vec::new(),
         invariants: vec![Proof {
             name: "no backup is lost".to_owned(),
-            proven_by: "each object is verified at its new place before it is deleted at the old one"
+            proven_by: "each object is verified at its new location before it is deleted at the old one"
                 .to_owned(),
         }],
         overrides: Vec::new(),
@@ -109,7 +109,9 @@ fn explained(to: &str, found: &Parting) -> Explained {
 fn repair_failure(error: &RepairError) -> Failure {
     match error {
         RepairError::Backup(error) => verify_failure(error),
-        RepairError::Several { .. } => failed(error, "--owner CLUSTER with the one whose place it is"),
+        RepairError::Several { .. } => {
+            failed(error, "--owner CLUSTER with the cluster that owns the destination")
+        }
         RepairError::NotThere { .. } => {
             let next = "the same command without --owner names the clusters there";
             Failure::new(Code::NotFound, error.to_string(), next)

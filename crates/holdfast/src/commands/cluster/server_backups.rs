@@ -21,7 +21,7 @@ pub fn lines(status: &BackupStatus) -> String {
     let archive = status.archive.as_ref().map(|archive| match archive.behind_events {
         0 => format!("up to event {}, nothing is missing", archive.event),
         behind => format!(
-            "up to event {}, {behind} events are missing; nothing was {}",
+            "up to event {}, {behind} events are missing; last complete {}",
             archive.event,
             ago(archive.age_ms)
         ),
@@ -137,7 +137,7 @@ now      drill
         let archive = ArchiveRow { behind_events: 3, ..archive };
         let left =
             BackupStatus { place: None, archive: Some(archive), busy: None, drill: Some(row), ..status };
-        assert!(lines(&left).contains("3 events are missing; nothing was 0.9s ago"), "{}", lines(&left));
+        assert!(lines(&left).contains("3 events are missing; last complete 0.9s ago"), "{}", lines(&left));
         assert!(notes(&left)[0].contains("--backup-to"), "{:?}", notes(&left));
     }
 }

@@ -44,7 +44,7 @@ fn text(status: &ClusterStatus) -> String {
         ["MEMBER", "ROLE", "EPOCH", "EVENT", "BEHIND", "HEARD", "FREE", "SNAPSHOT", "PEER", "STATE"];
     text.push_str(&output::columns(&headings, &rows));
     if let Some(fingerprint) = &status.fingerprint {
-        text.push_str(&format!("known over TLS by {fingerprint}\n"));
+        text.push_str(&format!("TLS fingerprint: {fingerprint}\n"));
     }
     text.push_str(&status.backup.as_ref().map(server_backups::lines).unwrap_or_default());
     if !status.apart.is_empty() {
@@ -118,8 +118,8 @@ fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
 fn notes(status: &ClusterStatus) -> Vec<String> {
     let mut notes = Vec::new();
     if status.leader.is_none() || !status.quorum {
-        let page = if status.quorum { "leader-lost" } else { "majority-lost" };
-        notes.push(format!("note: writes are refused here; see docs/runbooks/{page}.md"));
+        let code = if status.quorum { "unavailable" } else { "no_quorum" };
+        notes.push(format!("note: writes are refused here; see `holdfast help {code}`"));
     }
     if !status.apart.is_empty() {
         let command = "holdfast cluster adopt --reason \"…\" --explain";
@@ -228,13 +228,13 @@ MEMBER  ROLE     EPOCH  EVENT  BEHIND  HEARD     FREE  SNAPSHOT        PEER     
 one     leader   3      42     0       here      2Gi   40, 1m 30s ago  10.0.0.1:7071  -
 two     voter    -      -      -       1.5s ago  -     -               10.0.0.2:7071  fenced; 1 aside; its clock is behind
 three   learner  -      -      -       never     -     -               10.0.0.3:7071  -
-known over TLS by sha256=ab
+TLS fingerprint: sha256=ab
 APART  ROLE   HOLDS                                      HERE                                     STOPS  STARTS  KEEPS
 eu-1   agent  plan 150 of log c0 (event 150 in epoch 9)  plan 42 of log c1 (event 42 in epoch 3)  1      0       0
 ";
         assert_eq!(text(&status), expected);
         assert_eq!(notes(&status).len(), 3, "{:?}", notes(&status));
         let alone = ClusterStatus { leader: None, quorum: false, refused: None, ..status };
-        assert!(notes(&alone)[0].contains("majority-lost.md"), "{:?}", notes(&alone));
+        assert!(notes(&alone)[0].contains("holdfast help no_quorum"), "{:?}", notes(&alone));
     }
 }

@@ -335,7 +335,7 @@ async fn suggest_review_step(context: &Context, change: ChangeId, after: EventId
         next(
             context,
             &if row.approvals < row.needed {
-                format!("a reviewer says: holdfast config approve {change}")
+                format!("ask a reviewer to run: holdfast config approve {change}")
             } else {
                 format!("holdfast config publish {change}")
             },
@@ -349,8 +349,8 @@ fn with_hint(failure: Failure, change: ChangeId) -> Failure {
         Code::BaseMoved => format!(
             "holdfast config change show {change} (then, to keep it: holdfast config edit {change} --rebase --submit)"
         ),
-        Code::ApprovalsMissing => format!("a reviewer says: holdfast config approve {change}"),
-        Code::FourEyes => format!("another reviewer says: holdfast config approve {change}"),
+        Code::ApprovalsMissing => format!("ask a reviewer to run: holdfast config approve {change}"),
+        Code::FourEyes => format!("ask another reviewer to run: holdfast config approve {change}"),
         Code::SchemaViolated => format!("holdfast config edit {change} KEY=VALUE --submit"),
         _ => return failure,
     };

@@ -34,7 +34,7 @@ pub struct EditsArgs {
     /// Delete the namespace's own value, so that the inherited one applies
     #[arg(long, value_name = "KEY")]
     pub unset: Vec<ConfigKey>,
-    /// Have no value, even if one is inherited
+    /// Hide the key, including an inherited value
     #[arg(long, value_name = "KEY")]
     pub hide: Vec<ConfigKey>,
     /// The description of the values
@@ -200,8 +200,9 @@ fn given(args: &EditsArgs) -> Result<Vec<(ConfigKey, Vec<u8>)>, Failure> {
 }
 
 fn key_of(text: &str) -> Result<ConfigKey, Failure> {
-    text.parse()
-        .map_err(|error: holdfast_types::ParseError| Failure::usage(error.to_string(), "a key is as db/pool"))
+    text.parse().map_err(|error: holdfast_types::ParseError| {
+        Failure::usage(error.to_string(), "use a key like db/pool")
+    })
 }
 
 /// Reads a value from a file, or from standard input.

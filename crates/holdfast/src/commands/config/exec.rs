@@ -136,7 +136,7 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let deadline = context.deadline(limits::CLIENT_RESPONSE_TIMEOUT);
     let mut document = subscription.first(Some(deadline)).await?.document;
     let refuse = |why: String| {
-        Failure::usage(format!("{why}; the program was not started"), "correct what the message names")
+        Failure::usage(format!("{why}; the program was not started"), "fix the error and try again")
     };
     let mut input = Arc::new(input(&args, text.as_ref(), &document).map_err(refuse)?);
     write(&args, &input).map_err(refuse)?;

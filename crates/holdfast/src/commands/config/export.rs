@@ -79,7 +79,7 @@ fn format_of(to: &Path) -> Result<Format, Failure> {
         (Some(format), _) => Ok(format),
         (None, None) => Ok(Format::Dir),
         (None, Some(_)) => {
-            let what = format!("the name of {} does not tell its format", to.display());
+            let what = format!("cannot detect the format of {} from its name", to.display());
             Err(Failure::usage(what, "--format dir, json, yaml, toml or dotenv"))
         }
     }

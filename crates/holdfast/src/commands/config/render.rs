@@ -79,7 +79,7 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), Failure> {
     // At the start only the marker file knows whether the reader was notified.
     let mut is_pending = true;
     write(&text, &args, &document, &mut is_pending)
-        .map_err(|why| Failure::usage(format!("{why}; {unchanged}"), "correct what the message names"))?;
+        .map_err(|why| Failure::usage(format!("{why}; {unchanged}"), "fix the error and try again"))?;
     let notified = notify(&args, &mut is_pending).await;
     if args.once {
         subscription.end().await;

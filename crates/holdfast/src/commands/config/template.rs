@@ -50,7 +50,7 @@ impl Text {
     /// is written.
     pub fn from_args(args: &TextArgs, to: Option<&Path>) -> Result<Option<Self>, Failure> {
         if to.is_some() != (args.template.is_some() || args.format.is_some()) {
-            let what = "--to needs --template or --format, and the other way round";
+            let what = "--to must be used together with --template or --format";
             return Err(Failure::usage(what, "--format json --to FILE"));
         }
         let keys = if args.nested { Keys::Levels } else { Keys::Whole };

@@ -44,7 +44,7 @@ pub struct UnsetArgs {
     /// The keys
     #[arg(required = true)]
     pub keys: Vec<ConfigKey>,
-    /// Have no value, even if one is inherited
+    /// Hide the keys, including inherited values
     #[arg(long)]
     pub hide: bool,
     /// A note for the history

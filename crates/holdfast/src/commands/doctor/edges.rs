@@ -1,5 +1,5 @@
 //! Checks of the way in: whether the hosts of routes lead to the edges, and whether the edges accept connections, each
-//! from this machine and from the server. Findings say which clients cannot get in.
+//! from this machine and from the server. Findings say which clients cannot connect.
 
 use super::Finding;
 use crate::{commands::dns::record_type, context::Context};
@@ -54,8 +54,7 @@ fn judge(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
             findings.push(connection(edge, outside, inside));
         }
         if edge.addresses.is_empty() && !here.names.is_empty() {
-            let what =
-                format!("edge {} knows no address of its own, so DNS cannot be checked for it", edge.node);
+            let what = format!("edge {} has no known address, so DNS cannot be checked for it", edge.node);
             findings.push(Finding::attention("edges", what, SET_ADDRESS));
         }
     }
@@ -81,7 +80,7 @@ const fn family(address: IpAddr) -> &'static str {
 fn connection(edge: &DnsEdge, outside: &TestConnection, inside: Option<&TestConnection>) -> Finding {
     let (family, at) = (family(outside.to.ip()), format!("edge {} at {}", edge.node, outside.to));
     let blocked = |why: String, next: &str| {
-        Finding::attention("edges", format!("{family} clients cannot get in through {at}: {why}"), next)
+        Finding::attention("edges", format!("{family} clients cannot connect through {at}: {why}"), next)
     };
     let listens = match edge.listen {
         Some(listen) if listen.is_ipv4() && outside.to.is_ipv6() => LISTEN_ON_BOTH,
@@ -120,34 +119,34 @@ fn records(status: &DnsStatus, name: &DnsName, seen: &str) -> Vec<Finding> {
     let found = match name.resolved.as_deref() {
         None => {
             let what =
-                format!("{host} gets no answer from DNS: clients cannot get in once their caches expire");
+                format!("{host} gets no answer from DNS: clients cannot connect once their caches expire");
             return vec![Finding::attention("dns", what, "check the zone's name servers, and the resolver")];
         }
-        Some([]) => return vec![wrong("has no A or AAAA record: no client can get in".to_owned())],
+        Some([]) => return vec![wrong("has no A or AAAA record: no client can connect".to_owned())],
         Some(found) => found,
     };
     let mut findings = Vec::new();
     for address in found.iter().filter(|address| !wanted.contains(address)) {
-        let lost = format!("{} clients that try it cannot get in", family(*address));
+        let lost = format!("{} clients that try it cannot connect", family(*address));
         findings.push(wrong(match status.edges.iter().find(|edge| edge.addresses.contains(address)) {
-            None => format!("leads to {address}, which is no edge of this cluster: {lost}"),
+            None => format!("resolves to {address}, which is not an edge of this cluster: {lost}"),
             Some(edge) if !edge.online => {
-                format!("leads to {address} of edge {}, which is offline: {lost}", edge.node)
+                format!("resolves to {address} of edge {}, which is offline: {lost}", edge.node)
             }
-            Some(_) => format!("has an A record for {address}, although its environment says ipv4 = false"),
+            Some(_) => format!("has an A record for {address}, although its environment sets ipv4 = false"),
         }));
     }
     for address in wanted.iter().filter(|address| !found.contains(address)) {
         let effect = if found.iter().any(|other| other.is_ipv4() == address.is_ipv4()) {
             "that edge gets none of its clients".to_owned()
         } else {
-            format!("{}-only clients cannot get in", family(*address))
+            format!("{}-only clients cannot connect", family(*address))
         };
         findings.push(wrong(format!("has no {} record for {address}: {effect}", record_type(*address))));
     }
     if findings.is_empty() {
         let found: Vec<String> = found.iter().map(IpAddr::to_string).collect();
-        findings.push(Finding::ok("dns", format!("{host} leads to {}", found.join(", "))));
+        findings.push(Finding::ok("dns", format!("{host} resolves to {}", found.join(", "))));
     }
     findings
 }
@@ -161,19 +160,19 @@ fn families(status: &DnsStatus, name: &DnsName) -> Option<Finding> {
     Some(match (name.ipv4, has_four, has_six) {
         (true, true, true) => return None,
         (true, true, false) => {
-            ok("is IPv4 only, since no edge serves an IPv6 address: IPv6-only clients cannot get in")
+            ok("is IPv4 only, since no edge serves an IPv6 address: IPv6-only clients cannot connect")
         }
         (true, false, true) => {
-            attention("wants IPv4, which no edge has: IPv4-only clients cannot get in", SET_ADDRESS)
+            attention("needs IPv4, which no edge has: IPv4-only clients cannot connect", SET_ADDRESS)
         }
         (true, false, false) => {
-            attention("has no edge with an address: no client can get in", "holdfast nodes list")
+            attention("has no edge with an address: no client can connect", "holdfast nodes list")
         }
         (false, _, true) => {
-            ok("is IPv6 only, as ipv4 = false in its manifest says: IPv4-only clients cannot get in")
+            ok("is IPv6 only, because its manifest sets ipv4 = false: IPv4-only clients cannot connect")
         }
         (false, _, false) => attention(
-            "has ipv4 = false, and no edge serves an IPv6 address: no client can get in",
+            "has ipv4 = false, and no edge serves an IPv6 address: no client can connect",
             LISTEN_ON_BOTH,
         ),
     })

@@ -16,7 +16,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 /// The maximum clock difference: leases are measured in seconds.
 const CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(2);
 /// Shows whether the clock is synchronized.
-const SET_CLOCK: &str = "timedatectl, on the machine whose clock is wrong; see docs/runbooks/clock-wrong.md";
+const SET_CLOCK: &str = "timedatectl set-ntp true, on the machine whose clock is wrong";
 /// A token that expires sooner needs attention; one with a short lifetime only in the last quarter of it.
 const TOKEN_ENDS: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 /// The maximum age of a backup: two default intervals.
@@ -76,7 +76,7 @@ fn permitted<T>(
     match answer {
         Ok(answer) => findings(answer),
         Err(error) if error.code() == Some(Code::Forbidden) => {
-            vec![Finding::skipped(check, "this token has no permission for them")]
+            vec![Finding::skipped(check, "this token has no permission for this check")]
         }
         Err(error) => vec![Finding::attention(check, error.to_string(), STATUS)],
     }
@@ -89,7 +89,7 @@ fn clock(server: Timestamp, began: Timestamp, ended: Timestamp) -> Finding {
         return Finding::ok("clock", "agrees with the server's");
     }
     let (by, how) = if behind > ahead { (behind, "behind") } else { (ahead, "ahead of") };
-    let what = format!("this machine's is {} {how} the server's", span(by.roughly()));
+    let what = format!("this machine's clock is {} {how} the server's", span(by.roughly()));
     Finding::attention("clock", what, SET_CLOCK)
 }
 

@@ -73,7 +73,7 @@ pub(super) async fn run_in(
     context.client.copy_in(&target.path(), &query, frames).await.map_err(|error| match error {
         ClientError::Problem(problem) => Failure::of_write(problem),
         ClientError::Unknown { .. } => {
-            Failure::new(Code::UnknownOutcome, error.to_string(), "the same command copies all again")
+            Failure::new(Code::UnknownOutcome, error.to_string(), "the same command copies everything again")
         }
         _ => Failure::of_read(error),
     })?;

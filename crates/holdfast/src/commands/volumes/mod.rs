@@ -81,7 +81,7 @@ pub enum VolumesVerb {
     Verify(VolumeArg),
     /// Replace a volume with a snapshot or a backup; the old copy is kept and fenced
     Restore(restore::RestoreArgs),
-    /// Copy files into a volume that no instance has
+    /// Copy files into a volume that is not in use
     CopyIn(copy::CopyIn),
     /// Copy files out of a volume, as they are at one moment
     CopyOut(copy::CopyOut),
@@ -126,7 +126,7 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             let target = target(volume)?;
             let done =
                 context.write(routes::VOLUME_GROW, &target.path(), &VolumeGrowRequest { size }).await?;
-            context.form.note(&format!("whether it has grown: {}", target.command("show")));
+            context.form.note(&format!("check the new size: {}", target.command("show")));
             write_progress::print_receipt(context, done).await
         }
         VolumesVerb::Attach { volume, process, path } => {
@@ -222,7 +222,7 @@ impl<'a> Target<'a> {
             progress.show(&doing);
             tokio::time::sleep(limits::WAIT_POLL.into()).await;
         };
-        let what = format!("executed at event {event}; it has not finished in the time given: {why}");
+        let what = format!("executed at event {event}; timed out waiting for it to finish: {why}");
         Err(executed(Code::StillGoing, what, self.command("show")))
     }
 

@@ -73,7 +73,7 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
     if done.receipt.result.secret.is_some() {
         context
             .form
-            .note("the password is shown only now; keep it outside the cluster: no backup opens without it");
+            .note("the password is shown only now; keep it outside the cluster: every restore needs it");
     }
     let is_lost = done.receipt.result.secret.is_none() && request.password.is_none() && done.is_recovered;
     if is_lost {

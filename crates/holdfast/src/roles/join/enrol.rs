@@ -141,15 +141,13 @@ async fn check_server(servers: &[String], within: std::time::Duration) -> Result
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
-    Err(usage("no server is named".to_owned()))
+    Err(usage("no server given".to_owned()))
 }
 
 fn unreachable(error: &ClientError) -> Failure {
     let next = match (error.is_of_clocks(), error.is_stranger()) {
         (true, _) => SET_CLOCK,
-        (_, true) => {
-            "the token is of another cluster than this server: check the URL, or create a new token there"
-        }
+        (_, true) => "the token belongs to a different cluster: check the URL, or create a new token there",
         _ => {
             "check the URL, that the server runs with --listen 0.0.0.0:7070, and that firewalls allow its port"
         }

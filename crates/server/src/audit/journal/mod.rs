@@ -46,7 +46,7 @@ pub enum JournalError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// A line was changed.
-    #[error("{} is damaged at entry {seq}: {why}; keep the file, and look at its copies", path.display())]
+    #[error("{} is damaged at entry {seq}: {why}; keep the file and check its copies", path.display())]
     Damaged {
         /// The segment.
         path: PathBuf,
@@ -295,7 +295,7 @@ impl Journal {
                 return Ok(end.entries);
             }
         }
-        let why = "its file disappears during every write".to_owned();
+        let why = "the file disappears during every write".to_owned();
         Err(JournalError::Broken { path: self.dir.join(NAME), why })
     }
 
@@ -430,9 +430,9 @@ fn lines_after(content: &[u8], seq: u64, path: &Path) -> Result<Vec<Arc<Entry>>,
 /// Checks that everything that was written was read.
 fn is_whole(path: &Path, found: &Verified, entries: u64, chain: [u8; 32]) -> Result<(), JournalError> {
     let (seq, why) = match found.entries {
-        read if read < entries => (read + 1, format!("its lines end before it, and {entries} were written")),
+        read if read < entries => (read + 1, format!("file truncated: {entries} entries were written")),
         read if (read, found.chain) != (entries, chain) => {
-            (read, "its end differs from what this server has written".to_owned())
+            (read, "the last entry differs from what this server wrote".to_owned())
         }
         _ => return Ok(()),
     };

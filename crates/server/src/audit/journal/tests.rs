@@ -206,7 +206,7 @@ fn startup_truncation_is_recorded_in_next_entry() {
         .expect("sound");
     let lost: Vec<_> = entries.iter().filter(|(kind, _)| *kind == AuditType::Lost).collect();
     assert_eq!(lost, [&entries[3]], "{entries:?}");
-    assert!(entries[3].1.starts_with("70 bytes behind line 3 were torn"), "{}", entries[3].1);
+    assert!(entries[3].1.starts_with("70 bytes after line 3 were torn"), "{}", entries[3].1);
 }
 
 #[test]

@@ -159,7 +159,7 @@ impl Audit {
         let missing = self.0.state.lock().files.missing;
         (missing > 0).then(|| {
             format!(
-                "{} lines of the audit are missing: holdfast audit verify names them",
+                "{} lines of the audit journal are missing: holdfast audit verify lists them",
                 with_separators(missing)
             )
         })
@@ -259,8 +259,7 @@ impl Audit {
     pub(crate) fn abandon(&self, core: &Core, token: &[u8; 32]) {
         let Some(Explained { note, .. }) = self.0.state.lock().explained.remove(token) else { return };
         let (at, flood) = (core.now(), Some(note.actor.clone()));
-        let reason =
-            "it was explained and not confirmed, and too many others were explained since".to_owned();
+        let reason = "explained but not confirmed: too many pending confirmations".to_owned();
         let _written_soon = self.enqueue(core, AuditedAttempt { at, note: Note { reason, ..note }, flood });
     }
 
@@ -284,7 +283,7 @@ impl State {
     /// Resets the error once everything was written.
     fn clear_error(&mut self) {
         if self.lost.is_none() && self.error.take().is_some() {
-            tracing::info!("the audit can be written again");
+            tracing::info!("the audit journal is writable again");
         }
     }
 
@@ -420,8 +419,8 @@ impl Recorder {
             state.explained.iter().filter(|(_, it)| is_over(it)).map(|(token, _)| *token).collect();
         let taken = over.iter().filter_map(|token| state.explained.remove(token));
         let why = match now {
-            Some(_) => format!("it was explained and not confirmed within {}", CONFIRMATION_TTL),
-            None => "it was explained and not confirmed before the server stopped".to_owned(),
+            Some(_) => format!("explained but not confirmed within {}", CONFIRMATION_TTL),
+            None => "explained but not confirmed before the server stopped".to_owned(),
         };
         taken.map(|Explained { note, .. }| Note { reason: why.clone(), ..note }).collect()
     }

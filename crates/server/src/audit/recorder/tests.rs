@@ -216,7 +216,7 @@ async fn repeated_explain_requests_are_bounded_and_counted() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!((fixture.lines().len() as u64, fixture.audit.metrics().counted), (FLOOD_LINES, 7));
-    assert!(fixture.lines().iter().all(|(_, _, reason)| reason.contains("too many others")));
+    assert!(fixture.lines().iter().all(|(_, _, reason)| reason.contains("too many pending")));
 }
 
 #[tokio::test]
@@ -239,7 +239,7 @@ async fn startup_truncation_is_recorded_before_any_attempt() {
     let mut lines = Vec::new();
     Journal::read(&disk, Path::new(DIR), |entry| lines.push((entry.ended, entry.reason))).expect("sound");
     let [_, (kind, reason)] = &lines[..] else { panic!("{lines:?}") };
-    assert!(*kind == AuditType::Lost && reason.starts_with("70 bytes behind line 1 were torn"), "{reason}");
+    assert!(*kind == AuditType::Lost && reason.starts_with("70 bytes after line 1 were torn"), "{reason}");
 }
 
 #[tokio::test]

@@ -93,8 +93,8 @@ impl Journal {
         };
         let other = other.map(|name| format!("; the file in its place is kept as audit/{name}"));
         let what = format!(
-            "the file audit/{NAME} was moved, deleted or cut short under the server: {what}{}; \
-             keep logrotate and the like out of audit/",
+            "the file audit/{NAME} was moved, deleted or truncated while in use: {what}{}; exclude audit/ \
+             from logrotate and similar tools",
             other.unwrap_or_default()
         );
         tracing::error!("{what}");
@@ -207,7 +207,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     let file = disk.open(&path)?;
     let Verified { entries: kept, length, torn, .. } = walk.found;
     if torn > 0 {
-        tracing::warn!(file = %path.display(), bytes = torn, "the end of the journal was torn and is cut off");
+        tracing::warn!(file = %path.display(), bytes = torn, "truncated a torn write in the journal");
         file.set_len(length)?;
     }
     // What was read may only be in the cache of a machine whose last process was killed.
@@ -223,8 +223,8 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     }
     if let Some(lost) = end.start.lost.filter(|_| end.length == 0) {
         let what = describe_missing(&[lost..=end.start.first - 1]);
-        tracing::error!("the file audit/{NAME} was moved, deleted or cut short: {what}");
-        end.unrecorded = Some(format!("the file audit/{NAME} was moved, deleted or cut short: {what}"));
+        tracing::error!("the file audit/{NAME} was moved, deleted or truncated: {what}");
+        end.unrecorded = Some(format!("the file audit/{NAME} was moved, deleted or truncated: {what}"));
     }
     end.files.missing = segments::missing(disk, dir, &end.start)?;
     match end.start.lost {
@@ -255,8 +255,8 @@ fn skip_lost(disk: &dyn Disk, dir: &Path, end: &mut Tail, kept: u64) -> Result<(
 /// Describes a torn write.
 fn cut_off(bytes: u64, line: u64) -> String {
     format!(
-        "{bytes} bytes behind line {line} were torn, by a crash as far as can be known, and were cut off at the start: \
-         what they told of is not known"
+        "{bytes} bytes after line {line} were torn, probably by a crash, and were truncated at startup; \
+         their content is lost"
     )
 }
 

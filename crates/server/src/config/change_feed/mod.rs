@@ -280,7 +280,7 @@ async fn follow(feed: Weak<Shared>) {
         match feed.upgrade().and_then(update_topics) {
             Some(Some(telling)) => {
                 if telling.await.is_err() {
-                    tracing::error!("changes of configuration were not sent: their writer panicked");
+                    tracing::error!("configuration changes were not sent: the writer panicked");
                 }
             }
             Some(None) => {}

@@ -106,7 +106,7 @@ pub(crate) enum HistoryError {
     #[error(transparent)]
     Log(#[from] StartError),
     /// The view and the log disagree.
-    #[error("event {event} does not hold a value of {key}, and the view says that it does")]
+    #[error("inconsistent view: event {event} has no value for {key}")]
     Absent {
         /// The event that should contain it.
         event: EventId,

@@ -253,9 +253,9 @@ impl Confirmations {
 
     async fn write_down(&self, note: Note) -> Result<()> {
         let unwritten = |why: String| -> ApiError {
-            tracing::error!(why, "the journal cannot be written; guarded acts are refused");
-            refused(Code::Unavailable, format!("a guarded act must be written down: {why}"))
-                .with_hint("mend the disk under audit/ in the server's data directory; nothing was done")
+            tracing::error!(why, "the journal cannot be written; guarded actions are refused");
+            refused(Code::Unavailable, format!("cannot record the guarded action: {why}"))
+                .with_hint("fix the disk under audit/ in the server's data directory; nothing was done")
         };
         self.audit.write(&self.core, note).await.map_err(unwritten)
     }
@@ -278,8 +278,8 @@ impl Confirmations {
             return Err(invalid(
                 request,
                 format!(
-                    "the confirmation is not known here: it was used, is older than {life}, was given to \
-                     another user, or the server was restarted"
+                    "unknown confirmation: it was used, is older than {life}, was given to another user, or \
+                     the server was restarted"
                 ),
             ));
         };
@@ -397,7 +397,7 @@ pub(crate) fn bound(shown: &Shown) -> Result<Value> {
     });
     let size = value.to_string().len();
     if size > CONFIRMATION_STATE_BYTES {
-        let detail = format!("the explanation has {size} bytes of at most {}", CONFIRMATION_STATE_BYTES);
+        let detail = format!("explanation too large: {size} bytes (maximum {})", CONFIRMATION_STATE_BYTES);
         return Err(refused(Code::TooMany, detail));
     }
     Ok(value)
@@ -442,7 +442,7 @@ fn bounded(words: &ConfirmationFields) -> Result<()> {
         return wrong("reason", format!("the reason has more than {} characters", limits::REASON_CHARS));
     }
     if words.reason.chars().any(char::is_control) {
-        return wrong("reason", "the reason is one line of text, without control characters".to_owned());
+        return wrong("reason", "the reason must be one line of text, without control characters".to_owned());
     }
     let longest = words.acknowledge.iter().map(|text| text.chars().count()).max().unwrap_or(0);
     if words.acknowledge.len() > limits::ACKNOWLEDGEMENTS || longest > limits::ACKNOWLEDGEMENT_CHARS {
@@ -460,18 +460,18 @@ fn acknowledged(words: &ConfirmationFields, shown: &Shown) -> Result<()> {
         if !words.acknowledge.contains(&each.type_this) {
             let Override { invariant, type_this } = each;
             let detail =
-                format!("the act overrides {invariant}; it has to be acknowledged with: {type_this}");
+                format!("the action overrides {invariant}; it must be acknowledged with: {type_this}");
             return wrong(Code::AcknowledgementRequired, "acknowledge", detail);
         }
     }
     let is_required = |text: &&String| shown.overrides.iter().any(|each| each.type_this == **text);
     if let Some(text) = words.acknowledge.iter().find(|text| !is_required(text)) {
-        let detail = format!("{text:?} acknowledges nothing that this act overrides");
+        let detail = format!("unexpected acknowledgement {text:?}: no such override in this action");
         return wrong(Code::AcknowledgementRequired, "acknowledge", detail);
     }
     let needed = shown.reason == Reason::Required || !shown.overrides.is_empty();
     if needed && words.reason.trim().is_empty() {
-        return wrong(Code::InvalidRequest, "reason", "this act wants a reason".to_owned());
+        return wrong(Code::InvalidRequest, "reason", "this action requires a reason".to_owned());
     }
     Ok(())
 }
@@ -498,7 +498,7 @@ fn kind(request: &RawRequest) -> Result<Confirmation> {
 }
 
 fn required(request: &RawRequest, shown: &Shown) -> ApiError {
-    let detail = format!("{} is a guarded act and wants a confirmation", shown.act);
+    let detail = format!("{} is a guarded action and requires confirmation", shown.act);
     refused(Code::ConfirmationRequired, detail).with_hint(explain_hint(request))
 }
 
@@ -508,10 +508,7 @@ fn invalid(request: &RawRequest, detail: String) -> ApiError {
 
 fn explain_hint(request: &RawRequest) -> String {
     let (method, path, flag) = (&request.parts.method, request.parts.uri.path(), routes::EXPLAIN_FLAG);
-    format!(
-        "have it explained with {method} {path}?{flag} and the same body, and send its token in {}",
-        routes::CONFIRM
-    )
+    format!("get a token from {method} {path}?{flag} with the same body, and send it in {}", routes::CONFIRM)
 }
 
 /// A journal line about a guarded action.

@@ -485,7 +485,7 @@ async fn unwritable_journal_rejects_all_guarded_actions() {
     server.disk.fail_next(holdfast_rt::Operation::Sync, Fault::Io);
     let refused = server.confirm("ann", &token, &body()).await.expect_err("not written down");
     assert_eq!((refused.code, refused.outcome), (Code::Unavailable, holdfast_api::Outcome::NotExecuted));
-    assert!(refused.detail.contains("written down"), "{}", refused.detail);
+    assert!(refused.detail.contains("cannot record"), "{}", refused.detail);
     // It was not executed and its token is gone; the next one is recorded in place of the lost line.
     server.confirm("ann", &token, &body()).await.expect_err("used up");
     let token = server.explain("ann", &body()).await.token;

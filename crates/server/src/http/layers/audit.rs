@@ -193,7 +193,7 @@ impl Drop for Watched {
             return;
         }
         let (kind, why, outcome) = match (std::thread::panicking(), is_whole || !self.has_body()) {
-            (true, _) => (Ended::Failed, "the server failed while it answered", Outcome::Unknown),
+            (true, _) => (Ended::Failed, "the server failed while handling the request", Outcome::Unknown),
             (false, false) => {
                 let why = "the client disconnected before the whole request had arrived";
                 (Ended::Abandoned, why, Outcome::NotExecuted)

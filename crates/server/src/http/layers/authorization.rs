@@ -101,7 +101,7 @@ impl Caller {
     pub(crate) fn node(&self) -> Result<NodeId> {
         match self.who {
             Principal::Node(node) => Ok(node),
-            Principal::Person { .. } => Err(refused(Code::Forbidden, "only a node may ask for this")),
+            Principal::Person { .. } => Err(refused(Code::Forbidden, "node credential required")),
         }
     }
 
@@ -113,14 +113,14 @@ impl Caller {
     /// Fails if its role lacks a permission.
     pub(crate) fn must(&self, permission: Permission) -> Result<()> {
         let Principal::Person { role, .. } = self.who else {
-            let detail = "a node's credential opens nothing but the node's own paths";
+            let detail = "a node credential is valid only for that node's own paths";
             return Err(refused(Code::Forbidden, detail));
         };
         if permission.is_of(role) {
             return Ok(());
         }
         let detail = format!(
-            "the role {} may not do this; it takes {}",
+            "the role {} may not do this; it requires {}",
             permissions::name(role),
             permission.holders()
         );
@@ -129,8 +129,8 @@ impl Caller {
         let given =
             permission.roles().iter().rev().find(fits).map_or("owner", |given| permissions::name(*given));
         let hint = format!(
-            "an owner or admin gives you a role that may: holdfast members set NAME --role {given}; then log in again (or a token of it: \
-             holdfast tokens create NAME --role {given})"
+            "ask an owner or admin for the role: holdfast users set NAME --role {given}; then log in again \
+             (or for a token: holdfast tokens create NAME --role {given})"
         );
         Err(refused(Code::Forbidden, detail).with_hint(hint))
     }
@@ -141,10 +141,10 @@ impl Caller {
             Principal::Person { role, .. } if permissions::covers(role, given) => Ok(()),
             Principal::Person { role, .. } => {
                 let (giver, given) = (permissions::name(role), permissions::name(given));
-                let detail = format!("the role {giver} may not give or take away the role {given}");
+                let detail = format!("the role {giver} may not grant or revoke the role {given}");
                 Err(refused(Code::Forbidden, detail))
             }
-            Principal::Node(_) => Err(refused(Code::Forbidden, "a node gives no role")),
+            Principal::Node(_) => Err(refused(Code::Forbidden, "a node may not grant roles")),
         }
     }
 
@@ -155,16 +155,16 @@ impl Caller {
         if given.is_some_and(|given| given.is_subset(own)) {
             return Ok(());
         }
-        let detail = "a service principal makes only service principals, with no scope that it lacks itself";
-        Err(refused(Code::Forbidden, detail).with_hint("a member may: holdfast login NAME"))
+        let detail = "a service principal may only create service principals with a subset of its own scopes";
+        Err(refused(Code::Forbidden, detail).with_hint("log in as a user: holdfast login NAME"))
     }
 
     /// Fails for service principals: only users manage users.
     pub(crate) fn must_be_no_service(&self, state: &Decided) -> Result<()> {
         match self.scopes(state) {
             Some(_) => {
-                let detail = "a service principal makes no members and changes none";
-                Err(refused(Code::Forbidden, detail).with_hint("a member may: holdfast login NAME"))
+                let detail = "a service principal may not create or change users";
+                Err(refused(Code::Forbidden, detail).with_hint("log in as a user: holdfast login NAME"))
             }
             None => Ok(()),
         }
@@ -231,7 +231,7 @@ impl Caller {
         if self.lives(http) {
             return Ok(());
         }
-        let why = "the token or session ended, or its role was changed meanwhile";
+        let why = "the token or session has ended, or its role has changed";
         Err(refused(Code::Unauthenticated, why).with_hint(NEW_TOKEN))
     }
 }
@@ -241,7 +241,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self> {
         let caller = parts.extensions.get::<Self>().copied();
-        caller.ok_or_else(|| refused(Code::Forbidden, "an open operation has no caller"))
+        caller.ok_or_else(|| refused(Code::Forbidden, "an unauthenticated operation has no caller"))
     }
 }
 
@@ -344,7 +344,8 @@ fn authenticated(
 }
 
 /// The hint for an invalid token.
-pub(crate) const NEW_TOKEN: &str = "holdfast login NAME (or give a token with HOLDFAST_TOKEN; an owner makes one: holdfast tokens create NAME --role ROLE)";
+pub(crate) const NEW_TOKEN: &str = "holdfast login NAME (or set HOLDFAST_TOKEN; an owner can create a token: \
+    holdfast tokens create NAME --role ROLE)";
 
 fn stranger(why: &str, hint: &str) -> ApiError {
     refused(Code::Unauthenticated, why).with_hint(hint)
@@ -367,7 +368,7 @@ pub(crate) fn authenticate(state: &Decided, headers: &HeaderMap, now: Timestamp)
 }
 
 fn unknown() -> ApiError {
-    stranger("the token is not known here, or was revoked", NEW_TOKEN)
+    stranger("the token is unknown or was revoked", NEW_TOKEN)
 }
 
 /// The caller with this token, if it is valid.
@@ -377,7 +378,7 @@ pub(crate) fn bearer_of(state: &Decided, id: TokenId, now: Timestamp) -> Result<
         return Err(stranger("the token was revoked or used up", NEW_TOKEN));
     }
     if let Some(end) = token.expires.filter(|end| now >= *end) {
-        let why = format!("the token expired at {end}, and it is {now} at the server");
+        let why = format!("the token expired at {end} (server time: {now})");
         return Err(stranger(&why, NEW_TOKEN));
     }
     Ok(Caller { by: Credential::Token(id), who: of_token(state, token)?, session: None, judged: state.head })
@@ -388,14 +389,14 @@ fn of_token(state: &Decided, token: &Token) -> Result<Principal> {
     if let Some(Holder::Person(id)) = token.holder {
         let holder = state.people.get(&id).filter(|person| person.is_there());
         if !holder.is_some_and(|person| permissions::covers(person.role, token.role)) {
-            let detail = "the token may do more than its holder may now, so it opens nothing";
+            let detail = "the token is invalid: its role exceeds its user's current role";
             return Err(refused(Code::Forbidden, detail));
         }
     }
     match (token.role, token.org, token.node) {
         (role, Some(org), _) if permissions::PEOPLE.contains(&role) => Ok(Principal::Person { role, org }),
         (Role::Node, _, Some(node)) => Ok(Principal::Node(node)),
-        _ => Err(refused(Code::Forbidden, "a join token lets one machine join, and is for nothing else")),
+        _ => Err(refused(Code::Forbidden, "a join token can only be used to join a machine")),
     }
 }
 

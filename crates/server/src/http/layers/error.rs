@@ -68,7 +68,7 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
     let answered = AssertUnwindSafe(answer).catch_unwind().await;
     let mut response = answered.unwrap_or_else(|_| {
         tracing::error!(%method,path,"a handler panicked");
-        let text = "the server failed while it answered; what it was asked may have been done";
+        let text = "the server failed while handling the request; it may have been executed";
         let problem = Problem { request_id, ..Problem::new(Code::Internal, text) };
         ApiError::from(problem).into_response()
     });
@@ -126,7 +126,7 @@ fn write_out(response: &mut Response, problem: Problem) {
 fn from_status(status: StatusCode, method: &Method, path: Option<&str>) -> Problem {
     match status {
         StatusCode::METHOD_NOT_ALLOWED => method_not_allowed(method, path.unwrap_or_default()),
-        StatusCode::NOT_FOUND => Problem::new(Code::NotFound, "there is nothing here"),
+        StatusCode::NOT_FOUND => Problem::new(Code::NotFound, "not found"),
         status if status.is_client_error() => Problem {
             status: status.as_u16(),
             ..Problem::new(Code::InvalidRequest, format!("refused with {status}"))
@@ -137,7 +137,7 @@ fn from_status(status: StatusCode, method: &Method, path: Option<&str>) -> Probl
 
 /// The only problem that is sent with another status than that of its code: clients rely on 405.
 pub(crate) fn method_not_allowed(method: &Method, path: &str) -> Problem {
-    let detail = format!("{method} is not possible on {path}; it takes {}", operation_by_path::methods(path));
+    let detail = format!("{method} is not allowed on {path}; allowed: {}", operation_by_path::methods(path));
     let problem = Problem::new(Code::InvalidRequest, detail);
     Problem { status: StatusCode::METHOD_NOT_ALLOWED.as_u16(), ..problem }
 }

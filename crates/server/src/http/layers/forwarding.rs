@@ -52,7 +52,7 @@ const NEWEST: Duration = Duration::from_secs(1);
 /// The query parameter for the freshness of a read.
 const CONSISTENCY: &str = "consistency";
 /// The hint if no majority can confirm the newest data.
-const READS_OLD: &str = "--stale (?consistency=stale) reads what is known here, and says how old it may be";
+const READS_OLD: &str = "--stale (?consistency=stale) reads this member's local copy and reports its age";
 
 /// The freshness that a read requires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -206,7 +206,7 @@ async fn read(
             to_leader(http, cluster, operation, request).await
         }
         Freshness::Leader if http.core.leads() => here(request),
-        Freshness::Leader => Err(no_leader("this member does not lead")),
+        Freshness::Leader => Err(no_leader("this member is not the leader")),
         Freshness::Linearizable => {
             let barrier = cluster.log().linearizable();
             let confirmed = tokio::time::timeout(LINEARIZABLE_WAIT.into(), barrier).await;
@@ -219,7 +219,7 @@ async fn read(
                 Ok(Err(why)) => why,
                 Err(_) => format!("no majority answered within {wait}"),
             };
-            Err(refused(Code::NoQuorum, format!("no majority confirms that this is the newest: {why}"))
+            Err(refused(Code::NoQuorum, format!("no majority confirmed the linearizable read: {why}"))
                 .with_hint(READS_OLD))
         }
     }
@@ -236,7 +236,7 @@ fn freshness(request: &mut Request) -> Result<Freshness> {
         "leader" => Freshness::Leader,
         "linearizable" => Freshness::Linearizable,
         other => {
-            let detail = format!("consistency={other} is none of stale, leader and linearizable");
+            let detail = format!("invalid consistency={other}: expected stale, leader or linearizable");
             return Err(refused(Code::InvalidRequest, detail));
         }
     };
@@ -287,7 +287,7 @@ async fn to_leader(
         match (cluster.leader(), forwarded) {
             (_, Some(by)) if late => {
                 return Err(no_leader(&format!(
-                    "member {} took this one for the leader, and it is not",
+                    "member {} forwarded the request here, but this member is not the leader",
                     by.by
                 )));
             }
@@ -323,7 +323,7 @@ pub(crate) async fn to_member(
     in_log: bool,
 ) -> Result<Response> {
     if let Some(by) = request.parts.extensions.get::<Forwarded>() {
-        return Err(no_leader(&format!("member {} took this one for another", by.by)));
+        return Err(no_leader(&format!("member {} forwarded the request to the wrong member", by.by)));
     }
     let member = cluster.log().status().members.get(&node).cloned().unwrap_or_default();
     let ask = ask(cluster, &request.parts, request.body.clone());
@@ -385,9 +385,9 @@ fn redirect(leader: &Leader, uri: &Uri) -> Result<Response> {
     let path = uri.path_and_query().map_or("/", |whole| whole.as_str());
     let location = format!("{}{path}", leader.member.api.trim_end_matches('/'));
     if leader.member.api.is_empty() {
-        let detail = format!("member {} leads, and it has no address for clients", leader.node);
+        let detail = format!("the leader, member {}, has no address for clients", leader.node);
         return Err(refused(Code::Unavailable, detail)
-            .with_hint("without `Holdfast-Forward: redirect` the request is handed on inside the cluster"));
+            .with_hint("without `Holdfast-Forward: redirect` the request is forwarded inside the cluster"));
     }
     let location = HeaderValue::from_str(&location)
         .map_err(|error| ApiError::from(Problem::new(Code::Internal, error.to_string())))?;
@@ -407,22 +407,20 @@ fn lost(leader: &Leader, error: &TransportError, id: Option<RequestId>) -> ApiEr
         (TransportError::Lost(_), None) => {
             Problem::new(Code::UnknownOutcome, detail).with_hint("holdfast cluster status")
         }
-        _ => {
-            Problem::new(Code::Unavailable, detail).with_hint("it was not executed; send it again in a while")
-        }
+        _ => Problem::new(Code::Unavailable, detail).with_hint("it was not executed; try again later"),
     };
     ApiError { problem: Box::new(problem), event: None, settled: true }
 }
 
 fn no_leader(why: &str) -> ApiError {
     let problem = Problem::new(Code::Unavailable, why).with_outcome(Outcome::NotExecuted);
-    let problem = problem.with_hint("holdfast cluster status says who is there and who is missing");
+    let problem = problem.with_hint("holdfast cluster status shows which members are reachable");
     ApiError { problem: Box::new(problem), event: None, settled: true }
 }
 
 fn no_quorum(age: Option<Duration>) -> ApiError {
     let old = age.map_or("of unknown age".to_owned(), |age| format!("up to {} old", in_ms(age)));
-    refused(Code::NoQuorum, format!("what is known here is {old}, and no leader was heard lately"))
+    refused(Code::NoQuorum, format!("this member's data is {old}; no recent contact with a leader"))
         .with_hint(READS_OLD)
 }
 

@@ -110,7 +110,7 @@ impl Logins {
         }
         self.count(by).map_err(|wait| {
             self.turned_away.fetch_add(1, Ordering::Relaxed);
-            let or = ", or use a token, or a browser in which you have logged in here before";
+            let or = ", or use a token or a browser you have logged in with before";
             too_fast("too many logins failed under this name or from this address", wait, or)
         })
     }

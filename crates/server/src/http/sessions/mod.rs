@@ -361,7 +361,7 @@ pub(crate) fn check_origin(headers: &HeaderMap) -> Result<()> {
         return Ok(());
     }
     let problem = Problem::new(Code::Forbidden, "the request does not come from a page of this server");
-    Err(problem.with_hint("open the page here and send its form from there").into())
+    Err(problem.with_hint("open the page on this server and submit the form there").into())
 }
 
 /// Opens a session for a token and ends the browser's previous one.

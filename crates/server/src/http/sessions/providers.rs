@@ -48,7 +48,7 @@ pub enum SettingsError {
         why: String,
     },
     /// There are none, or more than [`PROVIDERS`].
-    #[error("{0} providers, and there are to be 1 to {most}", most = PROVIDERS)]
+    #[error("{0} providers configured; expected 1 to {most}", most = PROVIDERS)]
     Count(usize),
     /// Two providers have the same name.
     #[error("two providers are called {0}")]
@@ -74,7 +74,7 @@ impl Settings {
         }
         let base = secure("url", &self.url)?;
         if base.path() != "/" {
-            let why = "wants no path: the page is at the root of its server".to_owned();
+            let why = "must not have a path: the console is served at the root".to_owned();
             return Err(SettingsError::Url { what: "url", url: self.url.clone(), why });
         }
         let mut names = BTreeSet::new();
@@ -115,11 +115,11 @@ fn secure(what: &'static str, text: &str) -> Result<Url, SettingsError> {
     let wrong = |why: String| SettingsError::Url { what, url: text.to_owned(), why };
     let url = Url::parse(text).map_err(|error| wrong(error.to_string()))?;
     if !(url.scheme() == "https" || url.scheme() == "http" && is_loopback(&url)) {
-        return Err(wrong("wants https; plain http is for a loopback address".to_owned()));
+        return Err(wrong("must use https; plain http is only allowed for a loopback address".to_owned()));
     }
     let has_more = url.query().is_some() || url.fragment().is_some();
     if has_more || !url.username().is_empty() || url.password().is_some() {
-        return Err(wrong("wants no user, query or fragment".to_owned()));
+        return Err(wrong("must not have a user, query or fragment".to_owned()));
     }
     Ok(url)
 }

@@ -290,18 +290,18 @@ pub(crate) fn warnings(
 ) -> Vec<String> {
     let mut warnings = placement_warnings(state, env, manifest);
     if !state.nodes.values().any(|node| node.takes_instances()) {
-        warnings.push("no node takes instances now: the deploy waits for one".to_owned());
+        warnings.push("no node accepts instances now: the deploy waits for one".to_owned());
     }
     let Some(env) = env else { return warnings };
     let Some(now) = target(state, env) else { return warnings };
     if now.manifest.image.reference == manifest.image.reference && now.image.digest != image.digest {
         warnings.push(format!(
-            "{} names another image than it did for release {}",
+            "{} resolves to a different image than it did for release {}",
             manifest.image.reference, now.number
         ));
     }
     for name in now.manifest.processes.keys().filter(|name| !manifest.processes.contains_key(*name)) {
-        warnings.push(format!("process {name} goes away, and its instances stop"));
+        warnings.push(format!("process {name} is removed, and its instances stop"));
     }
     let (before, after) = (state.wanted(env), state.replicas(Some(env), manifest));
     for (name, process) in &manifest.processes {
@@ -319,7 +319,7 @@ pub(crate) fn warnings(
     }
     let kept: BTreeSet<String> = manifest.routes.iter().map(entry).collect();
     for route in now.manifest.routes.iter().filter(|route| !kept.contains(&entry(route))) {
-        warnings.push(format!("the route {} goes away", entry(route)));
+        warnings.push(format!("the route {} is removed", entry(route)));
     }
     warnings
 }

@@ -78,7 +78,7 @@ async fn plan(
     warnings.extend(volumes::warnings::of_apply((&state, &observed), env_id, &request.manifest, &image));
     // Applying what is being rolled out starts no second deploy.
     if rolling.is_some() && !changes.is_empty() {
-        warnings.push("a deploy is under way: this one takes its place".to_owned());
+        warnings.push("a deploy is in progress: this one supersedes it".to_owned());
     }
     warnings.extend(of_ports);
     let answer = PlanAnswer { changes, image, release_exists, rolling, ports_in_use, warnings };
@@ -119,7 +119,7 @@ pub(crate) fn check(manifest: &Manifest) -> Result<()> {
     let size = serde_json::to_vec(manifest).map_or(usize::MAX, |bytes| bytes.len());
     // JSON includes the defaults that a manifest file may omit, so it can be longer.
     if size > 2 * limits::MANIFEST_BYTES {
-        let detail = format!("the manifest takes {size} bytes; {} is the most", 2 * limits::MANIFEST_BYTES);
+        let detail = format!("manifest too large: {size} bytes (maximum {})", 2 * limits::MANIFEST_BYTES);
         return Err(refused(Code::InvalidManifest, detail));
     }
     Ok(())

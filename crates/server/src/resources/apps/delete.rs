@@ -45,10 +45,10 @@ fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
     let first = envs.iter().map(|(_, env)| &env.name).min().filter(|_| events > most);
     let Some(first) = first else { return Ok(()) };
     let detail = format!(
-        "deleting {app} with its {} environments takes {events} events, and one action has at most {most}",
+        "deleting {app} with its {} environments requires {events} events (maximum {most} per action)",
         envs.len()
     );
-    let hint = format!("delete environments of it first: holdfast envs delete {first} --app {app}");
+    let hint = format!("delete some of its environments first: holdfast envs delete {first} --app {app}");
     Err(refused(Code::TooMany, detail).with_hint(hint))
 }
 
@@ -73,7 +73,7 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
             1 => "its release".to_owned(),
             count => format!("its {count} releases"),
         };
-        irreversible.push(format!("{label}: {releases}; only applying a manifest makes it anew"));
+        irreversible.push(format!("{label}: {releases}; only applying a manifest recreates it"));
         let secrets = state.secrets.bundles.get(id).and_then(|bundle| bundle.current());
         let count = secrets.map_or(0, |current| current.values.len());
         if count > 0 {
@@ -82,7 +82,7 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
     }
     will.push(after);
     if !envs.is_empty() {
-        irreversible.push("connections that are still open when an instance stops end with it".to_owned());
+        irreversible.push("open connections are closed when their instance stops".to_owned());
     }
     let labels: Vec<String> = envs.iter().map(|(id, _)| state.env_label(*id)).collect();
     Shown {
@@ -90,12 +90,15 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         touches: vec![if labels.is_empty() {
             "no environment: it has none".to_owned()
         } else {
-            format!("{}, and nothing of any other", labels.join(", "))
+            format!("{}, and no other environment", labels.join(", "))
         }],
         irreversible,
         invariants: vec![
-            proof("append_only", "what happened stays in the log: holdfast events"),
-            proof("route_is_never_crossed", "edges lead a name to the environment that has it, or close"),
+            proof("append_only", "the history stays in the log: holdfast events"),
+            proof(
+                "route_is_never_crossed",
+                "edges route a name only to the environment that owns it, or close the connection",
+            ),
         ],
         facts: instances::facts(state, envs.iter().flat_map(|(id, _)| state.instances_of(*id))),
         state: bound(content),
@@ -107,11 +110,11 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
 fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     let label = state.env_label(id);
     if let Some(deploy) = env.rolling {
-        will.push(format!("{label}: deploy {deploy}, which is under way, ends as failed"));
+        will.push(format!("{label}: deploy {deploy}, which is in progress, is marked as failed"));
     }
     let routes: Vec<String> = state.routes_of(id).map(|(_, route)| route.matches.to_string()).collect();
     if !routes.is_empty() {
-        will.push(format!("{label}: these routes end and are free: {}", routes.join(", ")));
+        will.push(format!("{label}: these routes are removed and can be reused: {}", routes.join(", ")));
     }
     if state.volumes.of_env(id).any(|(_, volume)| !volume.report.backups.is_empty()) {
         will.push(format!("{label}: the backups of its deleted volumes stay: holdfast volumes list --all"));
@@ -119,5 +122,5 @@ fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     let wanted: Vec<String> =
         state.wanted(env).iter().map(|(name, count)| format!("{count} of {name}")).collect();
     let wanted = if wanted.is_empty() { "none is wanted".to_owned() } else { wanted.join(", ") };
-    will.push(format!("{label}: every instance ({wanted}) is stopped as edges let go of it"));
+    will.push(format!("{label}: every instance ({wanted}) is stopped once edges have drained it"));
 }

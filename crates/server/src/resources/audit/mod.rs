@@ -107,7 +107,7 @@ pub(crate) async fn show(
     headers: HeaderMap,
 ) -> Result<Response> {
     let wrong = |()| {
-        let problem = Problem::new(Code::InvalidRequest, "the cursor is none of this log");
+        let problem = Problem::new(Code::InvalidRequest, "invalid cursor for this log");
         ApiError::from(problem.with_path("cursor"))
     };
     let given = headers.get(routes::LAST_EVENT_ID).and_then(|value| value.to_str().ok());
@@ -170,8 +170,8 @@ impl Reader {
             }
         });
         let unreadable = |why: String| {
-            tracing::error!(why, "the audit's events cannot be read");
-            refused(Code::Internal, "the log cannot be read; the server's own log says why")
+            tracing::error!(why, "cannot read audit events");
+            refused(Code::Internal, "the log cannot be read; see the server's log output")
         };
         let read = read.await.map_err(|error| unreadable(error.to_string()))?;
         read.map_err(|error| unreadable(error.to_string()))
@@ -220,7 +220,7 @@ impl Reader {
                 return (state, Some(piece));
             }
             Ok(JournalResponse::Failed(why)) => why,
-            Ok(JournalResponse::Verified(_)) => "it answered something else".to_owned(),
+            Ok(JournalResponse::Verified(_)) => "unexpected response".to_owned(),
             Err(why) => why,
         };
         state.unread = Some(why);
@@ -350,7 +350,7 @@ async fn ask_server(
     timeout: std::time::Duration,
 ) -> std::result::Result<JournalResponse, String> {
     if let Some(event) = member.removed {
-        return Err(format!("it is no member since event {event}; what it wrote is in its data directory"));
+        return Err(format!("it was removed at event {event}; its journal is in its data directory"));
     }
     match (&http.cluster, member.node) {
         (Some(cluster), Some(node)) if node != cluster.node_id() => {
@@ -458,7 +458,7 @@ pub(crate) async fn verify(State(http): State<Http>) -> Result<Json<Page<AuditVe
                     AuditVerified { node, name: name.clone(), ..verified }
                 }
                 Ok(JournalResponse::Failed(why)) | Err(why) => unread(why),
-                Ok(JournalResponse::Piece(_)) => unread("it answered something else".to_owned()),
+                Ok(JournalResponse::Piece(_)) => unread("unexpected response".to_owned()),
             }
         }
     });
@@ -482,8 +482,7 @@ pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (
         match answer {
             Ok(JournalResponse::Piece(piece)) => {
                 if piece.cut {
-                    unread
-                        .push(format!("{name} (only its last {} lines were looked at)", limits::AUDIT_SCAN));
+                    unread.push(format!("{name} (only its last {} lines were searched)", limits::AUDIT_SCAN));
                 }
                 rows.extend(piece.rows.into_iter().filter(|row| is_visible(&state, caller, row)));
             }

@@ -68,7 +68,7 @@ pub(crate) fn in_epoch(confirmed: &Confirmed) -> Vec<u8> {
 fn came_of(handed: std::result::Result<HandedOver, (bool, String)>, name: &str, head: EventId) -> Finished {
     match handed {
         Ok(handed) => {
-            let done = ActDone::executed(format!("{name} sequences in epoch {}", handed.epoch));
+            let done = ActDone::executed(format!("{name} is the leader in epoch {}", handed.epoch));
             let gap_ms = u64::try_from(handed.gap.as_millis()).ok();
             let done = ActDone { epoch: Some(handed.epoch), event: Some(head), gap_ms, ..done };
             Finished::executed(format!("epoch {}", handed.epoch), Versioned::new(head, done))
@@ -86,7 +86,7 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
     let (status, head) = (cluster.log().status(), cluster.log().head());
     let (from, name) = (name_of(cluster, leader), name_of(cluster, to));
     if to == leader {
-        return Err(refused(Code::Conflict, format!("{from} sequences already")));
+        return Err(refused(Code::Conflict, format!("{from} is already the leader")));
     }
     if !status.voters.contains(&to) {
         return Err(refused(Code::Conflict, format!("{name} does not vote, so it cannot lead")));
@@ -97,7 +97,8 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
                 format!("{from} steps down at once, since its disk does not answer"),
                 format!("{name} is elected and opens the epoch after {}", head.epoch),
                 format!(
-                    "clients that wait for a write at {from} get an unknown outcome; if it was done, the log has it"
+                    "clients waiting for a write at {from} get an unknown outcome; completed writes are in \
+                     the log"
                 ),
             ],
             format!("{name} has everything that {from} sent to the others before the election"),
@@ -106,7 +107,8 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
         (
             vec![
                 format!(
-                    "{from} takes no new write, finishes those in flight, and waits until {name} has everything"
+                    "{from} stops accepting writes, finishes those in flight, and waits until {name} has \
+                     caught up"
                 ),
                 format!("{name} is elected and opens the epoch after {}; until then writes wait", head.epoch),
                 format!("if anything fails before the election, {from} continues as before"),
@@ -120,10 +122,10 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
         touches: vec![
             "the leader; reads, instances, routes and open connections are not affected".to_owned(),
         ],
-        irreversible: vec!["an epoch is never closed: going back is another handover".to_owned()],
+        irreversible: vec!["an epoch cannot be undone: going back requires another handover".to_owned()],
         invariants: vec![
             proof("acked_is_durable", proven_by),
-            proof("one_authority", format!("{from} sequences nothing once the election begins")),
+            proof("one_authority", format!("{from} accepts no writes once the election begins")),
         ],
         facts: json!({ "entries that it lacks now": lag, "epoch": head.epoch.get() }),
         state: json!({ "epoch": head.epoch.get(), "the node that sequences": leader.to_string() }),
@@ -149,15 +151,20 @@ pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: Raw
 fn fencing(cluster: &Cluster, sequences: bool) -> Shown {
     let (head, name) = (cluster.log().head(), name_of(cluster, cluster.node_id()));
     let mut will = vec![format!(
-        "{name} writes a marker to its disk and sequences nothing until an epoch after {} is committed here",
+        "{name} writes a marker to its disk and cannot lead until an epoch after {} is committed here",
         head.epoch
     )];
     if sequences {
-        will.push("it sequences now: from the marker on no member takes writes until another one is elected or promoted".to_owned());
+        will.push(
+            "it is the leader: no member accepts writes until another one is elected or promoted".to_owned(),
+        );
     }
-    let mut irreversible = vec!["the marker is lifted by a higher epoch and by nothing else".to_owned()];
+    let mut irreversible = vec!["only a higher epoch clears the marker".to_owned()];
     if cluster.log().status().voters.len() < 2 {
-        irreversible.push("no other member votes, so none can open one: only holdfast cluster recover goes on with this log".to_owned());
+        irreversible.push(
+            "no other voter can open a new epoch: only holdfast cluster recover can continue this log"
+                .to_owned(),
+        );
     }
     Shown {
         will,
@@ -165,7 +172,7 @@ fn fencing(cluster: &Cluster, sequences: bool) -> Shown {
             "{name} alone: it votes, follows and serves reads as before, and forces no leader to step down"
         )],
         irreversible,
-        invariants: vec![proof("one_authority", "a fenced node holds no authority, also after a restart")],
+        invariants: vec![proof("one_authority", "a fenced node cannot lead, even after a restart")],
         facts: json!({ "epoch": head.epoch.get(), "last event": head.event.get(), "last entry": head.index.get(), "sequences now": sequences }),
         state: json!({ "epoch": head.epoch.get(), "it sequences now": sequences }),
         reason: Reason::Required,

@@ -126,7 +126,7 @@ async fn elsewhere(
         Executor::Leader => {
             let leader = cluster.leader().ok_or_else(|| {
                 let problem = Problem::new(Code::Unavailable, cluster.why_no_leader());
-                problem.with_hint("holdfast cluster status says who is there and who is missing")
+                problem.with_hint("holdfast cluster status shows which members are reachable")
             })?;
             leader.node
         }
@@ -243,7 +243,7 @@ pub(crate) async fn join_token(
 ) -> Result<Versioned<MemberJoinSecret>> {
     let cluster = cluster(&http)?;
     if cluster.settings().listen.is_none() {
-        let detail = "this member does not listen for others, so no server can join through it";
+        let detail = "this member has no peer address, so no server can join through it";
         let hint = "stop it, and give it an address: holdfast cluster init --data-dir DIR --peer HOST:PORT";
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }
@@ -252,7 +252,7 @@ pub(crate) async fn join_token(
     if before.is_some() {
         return Err(refused(
             Code::Conflict,
-            "this request made a secret before, which was in its first answer only",
+            "this request already created a secret, which was returned only in the first response",
         ));
     }
     let secret = Secret::make(http.core.random());
@@ -274,8 +274,8 @@ pub(crate) async fn snapshot(State(http): State<Http>) -> Result<Versioned<Snaps
     let core = http.core.clone();
     let saved = tokio::task::spawn_blocking(move || core.save_snapshot()).await;
     let event = saved.map_err(|error| internal(&error))?.map_err(|why| {
-        let problem = Problem::new(Code::Unavailable, format!("the snapshot could not be made: {why}"));
-        problem.with_hint("the log goes on without it; the one before is kept")
+        let problem = Problem::new(Code::Unavailable, format!("cannot create the snapshot: {why}"));
+        problem.with_hint("the log is not affected; the previous snapshot is kept")
     })?;
     Ok(Versioned::new(event, SnapshotDone { outcome: Outcome::Executed, event }))
 }

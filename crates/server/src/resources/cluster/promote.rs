@@ -46,7 +46,7 @@ fn came_of(promotion: Promotion, cluster: &Cluster, name: &str) -> Finished {
     match promotion {
         Promotion::Succeeded(epoch) => {
             let head = cluster.log().head().event;
-            let done = ActDone::executed(format!("{name} sequences in epoch {epoch}"));
+            let done = ActDone::executed(format!("{name} is the leader in epoch {epoch}"));
             let done = ActDone { epoch: Some(epoch), event: Some(head), ..done };
             Finished::executed(format!("epoch {epoch} is open"), Versioned::new(head, done))
         }
@@ -56,15 +56,15 @@ fn came_of(promotion: Promotion, cluster: &Cluster, name: &str) -> Finished {
             Finished::failed(Ended::Failed, NOT_WON.to_owned(), problem.into())
         }
         Promotion::Unknown => {
-            let hint = "holdfast cluster status: the epoch that the members name is the answer";
+            let hint = "holdfast cluster status (check which epoch the members report)";
             let problem = Problem::new(Code::UnknownOutcome, UNKNOWN).with_hint(hint);
             Finished::failed(Ended::Failed, UNKNOWN.to_owned(), problem.into())
         }
     }
 }
 
-const NOT_WON: &str = "it stood for election and did not win: the old authority stands";
-const UNKNOWN: &str = "it stood for election and its epoch is not committed yet: only the log can say";
+const NOT_WON: &str = "it lost the election: the leader is unchanged";
+const UNKNOWN: &str = "it stood for election, but its epoch is not committed yet: the outcome is unknown";
 
 /// The error with the invariant that cannot be proven.
 fn denial(denied: &Denied) -> ApiError {
@@ -74,17 +74,17 @@ fn denial(denied: &Denied) -> ApiError {
             "start the members that are missing; if a majority is lost for good: holdfast cluster recover",
         ),
         Denied::PrimaryAlive { .. } => {
-            ("one_authority", "holdfast cluster handover NODE moves the lead of one that lives")
+            ("one_authority", "holdfast cluster handover NODE transfers leadership from a running leader")
         }
         Denied::Behind { .. } => {
-            ("acked_is_durable", "promote the member that has the most: holdfast cluster status")
+            ("acked_is_durable", "promote the most up-to-date member: holdfast cluster status")
         }
-        Denied::Later { .. } => ("promotion_is_atomic", "holdfast cluster status says who sequences now"),
+        Denied::Later { .. } => ("promotion_is_atomic", "holdfast cluster status shows the current leader"),
         Denied::Fenced => ("one_authority", "promote another member; the fence is lifted by a higher epoch"),
         Denied::NotAVoter => ("one_authority", "only a member that votes can be promoted"),
         Denied::IsPrimary => ("one_authority", "there is nothing to do"),
     };
-    let detail = format!("denied by {invariant}: {denied}; nothing has changed anywhere");
+    let detail = format!("denied by {invariant}: {denied}; nothing has changed");
     refused(Code::Denied, detail).with_hint(hint)
 }
 
@@ -106,40 +106,44 @@ fn shown(cluster: &Cluster, validation: &Validation) -> Shown {
         "nothing is lost: every voter promises its vote and none has more entries".to_owned()
     } else {
         format!(
-            "nothing that was acknowledged is lost; what {} wrote and no majority has was never acknowledged, and is kept aside there when it returns",
+            "nothing that was acknowledged is lost; unacknowledged entries that {} did not replicate to a \
+             majority are set aside there when it returns",
             silent.join(" and ")
         )
     };
     Shown {
         will: vec![
-            format!("{name} asks every voter once more whether it would win; until then nothing is durable"),
+            format!("{name} repeats the pre-vote with every voter; nothing is written before that"),
             format!(
                 "it stands for election: {promises} of {voters} voters promise their votes, {needed} are needed"
             ),
             format!(
-                "one entry opens the epoch after {}: from then on {name} sequences, not {before}",
+                "one entry opens the epoch after {}: {name} becomes the leader (previous leader: {before})",
                 head.epoch
             ),
             lost,
         ],
         touches: vec![
-            "who sequences; running instances, routes and open connections are not touched".to_owned(),
+            "the leader; running instances, routes and open connections are not affected".to_owned(),
         ],
         irreversible: vec![
-            "an epoch is never closed: going back is another promotion or a handover".to_owned(),
+            "an epoch cannot be undone: going back requires another promotion or a handover".to_owned(),
         ],
         invariants: vec![
             proof(
                 "one_authority",
-                format!("the promises of {promises} of {voters} voters, and no sign of life of {before}"),
+                format!(
+                    "{promises} of {voters} voters promise their votes, and none hears from a leader \
+                     (previous leader: {before})"
+                ),
             ),
             proof(
                 "acked_is_durable",
-                "every acknowledged entry is on a majority, and no voter that promises has more than this node",
+                "every acknowledged entry is on a majority, and no promising voter is ahead of this node",
             ),
             proof(
                 "promotion_is_atomic",
-                "one committed entry names the new authority; before it the old one stands",
+                "one committed entry names the new leader; until then the leader is unchanged",
             ),
         ],
         facts: facts(cluster, validation),
@@ -181,6 +185,6 @@ fn words(answer: &PreVote) -> (String, Option<&Position>) {
         PreVote::IsAhead(at) => ("has more entries".into(), Some(at)),
         PreVote::KnowsLater(at) => ("knows of a later election".into(), Some(at)),
         PreVote::Leads(at) => ("leads".into(), Some(at)),
-        PreVote::Silent(error) => (format!("silent, which proves nothing: {error}"), None),
+        PreVote::Silent(error) => (format!("no response, state unknown: {error}"), None),
     }
 }

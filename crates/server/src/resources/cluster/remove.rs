@@ -43,10 +43,10 @@ pub(crate) async fn remove(
         };
         let event = executed.event;
         let done = if gone(&run, node).await {
-            format!("{name} is no member any more; what it says is refused")
+            format!("{name} is no longer a member; its messages are refused")
         } else {
             format!(
-                "{name} is removed by event {event}; the members are changed as soon as a majority answers"
+                "{name} is removed by event {event}; the membership changes as soon as a majority answers"
             )
         };
         let done = ActDone { event: Some(event), ..ActDone::executed(done) };
@@ -78,7 +78,7 @@ async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<Shown> 
     let name = name_of(cluster, node);
     let left = left_without(node, &status.voters, &http.core.state());
     if left.is_empty() {
-        let detail = format!("{name} is the only member that votes: without it there is no cluster");
+        let detail = format!("{name} is the only voter and cannot be removed");
         return Err(refused(Code::Conflict, detail));
     }
     let reports = cluster.reports().await;
@@ -89,33 +89,32 @@ async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<Shown> 
     let needed = left.len() / 2 + 1;
     if status.voters.contains(&node) && answering < needed {
         let detail = format!(
-            "denied by acked_is_durable: without {name} {} voters are left, {needed} of them must answer to write anything, and {answering} do",
+            "denied by acked_is_durable: removing {name} leaves {} voters; writes require {needed} of them, \
+             and {answering} are reachable",
             left.len()
         );
         return Err(refused(Code::Denied, detail)
             .with_hint("start the members that do not answer, or remove one of those first"));
     }
     let spare = left.len() - needed;
-    let mut will = vec![format!(
-        "{name} loses its vote and is nothing to this cluster any more; what it says is refused"
-    )];
+    let mut will = vec![format!("{name} loses its vote and leaves the cluster; its messages are refused")];
     if node == status.own {
-        will.push("it sequences now: the lead is handed over first".to_owned());
+        will.push("it is the leader: leadership is handed over first".to_owned());
     }
     let before = status.voters.len();
     let spare_before = before - (before / 2 + 1);
     Ok(Shown {
         will,
         touches: vec![format!(
-            "how many members may fail: {spare_before} of {before} now, {spare} of {} afterwards",
+            "failure tolerance: {spare_before} of {before} now, {spare} of {} afterwards",
             left.len()
         )],
         irreversible: vec![format!(
-            "the id {node} is never used again; the machine can join anew under another"
+            "the id {node} is never used again; the machine can rejoin with a new id"
         )],
         invariants: vec![proof(
             "acked_is_durable",
-            format!("{answering} of the {} voters that are left answer, {needed} are needed", left.len()),
+            format!("{answering} of the {} remaining voters are reachable, {needed} are needed", left.len()),
         )],
         facts: json!({ "voters now": before, "voters afterwards": left.len(), "epoch": http.core.head().epoch.get() }),
         state: json!({

@@ -61,7 +61,7 @@ pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp
         needed,
         scheduled: open.and_then(|open| open.schedule).map(|schedule| schedule.at),
         suspended: open.and_then(|open| open.suspended.as_ref()).map(ToString::to_string),
-        waiting: awaited.map(|rollout| format!("until everybody has release {}", rollout.release)),
+        waiting: awaited.map(|rollout| format!("until all clients have release {}", rollout.release)),
         release: found.release,
         drafted: found.drafted.at,
         changed: found.changed.at,

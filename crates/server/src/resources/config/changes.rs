@@ -40,7 +40,7 @@ pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<Ch
     let past = view(&http, &state).await;
     let only = query.namespace.as_ref().map(|path| find_namespace(&state, org, path.as_str()));
     let only = only.transpose()?.map(|namespace| namespace.id);
-    let wrong = |_| Problem::new(Code::InvalidRequest, "the cursor is none of this list").with_path("cursor");
+    let wrong = |_| Problem::new(Code::InvalidRequest, "invalid cursor for this list").with_path("cursor");
     let before: Option<ChangeId> = query.cursor.as_deref().map(str::parse).transpose().map_err(wrong)?;
     let now = http.core.now();
     let is_wanted = |id: &ChangeId| {
@@ -97,7 +97,7 @@ pub(crate) async fn show(
     });
     let unreadable = |why: String| {
         tracing::error!(why, %id, "the values of a change cannot be read");
-        refused(Code::Internal, "the log cannot be read; the server's own log says why")
+        refused(Code::Internal, "the log cannot be read; see the server's log output")
     };
     let read = read.await.map_err(|error| unreadable(error.to_string()))?;
     let (edits, next) = read.map_err(|error| unreadable(error.to_string()))?;
@@ -107,14 +107,14 @@ pub(crate) async fn show(
 /// Converts edits to the domain.
 fn edits(of: (&Decided, NamespaceId), draft: Option<&Change>, bodies: Vec<EditBody>) -> Result<Vec<Edit>> {
     from_api::edits(of, draft, bodies).map_err(|(key, unfit)| {
-        let detail = format!("the value of {key} cannot be taken: {unfit}");
+        let detail = format!("invalid value for {key}: {unfit}");
         Problem::new(Code::InvalidValue, detail).with_path(key.to_string()).into()
     })
 }
 
 /// `POST …/config/{namespace}/changes`
 pub(crate) async fn draft(write: Write<DraftRequest>, place: NamespaceRef) -> Step {
-    unconditional(&write.precondition, "say with `expect` which version each key must have")?;
+    unconditional(&write.precondition, "use `expect` to give the required version of each key")?;
     let (namespace, DraftRequest { title, edits: bodies }) = (place.id, write.body);
     let edits = edits((&write.state, namespace), None, bodies)?;
     Ok((ConfigCommand::Draft { namespace, title: title.into(), edits }, place.found.path.clone()))
@@ -191,7 +191,10 @@ pub(crate) async fn approve(write: Write<ApproveRequest>, org: OrgId) -> Step {
 /// Parses the hash of the reviewed content.
 fn parse_hash(text: &str) -> Result<[u8; 32]> {
     hex::decode(&text.to_ascii_lowercase()).ok_or_else(|| {
-        let problem = Problem::new(Code::InvalidRequest, "the hash is not the 64 digits that a change shows");
+        let problem = Problem::new(
+            Code::InvalidRequest,
+            "invalid hash: expected the 64 hexadecimal digits shown with the change",
+        );
         problem.with_path("hash").into()
     })
 }
@@ -278,21 +281,23 @@ fn explain_break_glass(
     Shown {
         will: vec![
             format!(
-                "{:?} is release {release} of {path} at once, for everything that reads it",
+                "{:?} is published immediately as release {release} of {path}, to all clients",
                 change.title
             ),
-            format!("it has {has} of the {needed} approvals that {path} requires, and no more are awaited"),
-            "the log, the audit and an alert say that it was not reviewed, who did it, and why".to_owned(),
+            format!("it has {has} of the {needed} approvals that {path} requires; the rest are skipped"),
+            "the log, the audit log and an alert record the skipped review, the user and the reason"
+                .to_owned(),
         ],
         touches: vec![format!(
-            "{} keys of {path}, and whatever inherits them; approvals of other changes of these keys are void",
+            "{} keys of {path}, and namespaces that inherit them; approvals of other changes to these keys \
+             are void",
             change.edits.len()
         )],
         irreversible: vec![format!(
-            "what reads {path} meanwhile has seen it: going back to release {} is another release",
+            "clients of {path} may read it immediately: rolling back to release {} creates another release",
             namespace.release
         )],
-        invariants: vec![proof("append_only", "every release before it stays, and can be gone back to")],
+        invariants: vec![proof("append_only", "all earlier releases are kept and can be restored")],
         overrides: vec![Override {
             invariant: "published_as_approved".to_owned(),
             type_this: format!("{path} without review"),

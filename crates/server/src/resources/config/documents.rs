@@ -30,7 +30,7 @@ pub(crate) fn negotiate<F: Copy>(
     if let Some(word) = format {
         let found = offers.iter().find(|offer| offer.word == word);
         return found.map(|offer| (offer.form, offer.media[0])).ok_or_else(|| {
-            refused(Code::NotAcceptable, format!("format={word} is none of those it has: {}", words()))
+            refused(Code::NotAcceptable, format!("unsupported format={word}; supported formats: {}", words()))
         });
     }
     let accept = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
@@ -42,8 +42,8 @@ pub(crate) fn negotiate<F: Copy>(
     let found = ranges(&accept).into_iter().find_map(|range| all().find(|(_, media)| is_in(media, range)));
     found.ok_or_else(|| {
         let media: Vec<&str> = offers.iter().map(|offer| offer.media[0]).collect();
-        let detail = format!("{accept:?} accepts none of the forms it has: {}", media.join(", "));
-        let hint = format!("Accept one of them, or ask with ?format=: {}", words());
+        let detail = format!("{accept:?} matches no supported media type: {}", media.join(", "));
+        let hint = format!("send one of them in Accept, or use ?format=: {}", words());
         Problem::new(Code::NotAcceptable, detail).with_hint(hint).into()
     })
 }
@@ -71,8 +71,9 @@ fn is_in(media: &str, range: &str) -> bool {
 
 impl From<Unwritable> for ApiError {
     fn from(why: Unwritable) -> Self {
-        let problem = Problem::new(Code::NotAcceptable, format!("the values are no such document: {why}"));
-        problem.with_hint("?format=rows has every key by itself; ?prefix= chooses some").into()
+        let problem =
+            Problem::new(Code::NotAcceptable, format!("the values cannot be rendered in this format: {why}"));
+        problem.with_hint("?format=rows lists each key separately; ?prefix= selects a subset").into()
     }
 }
 

@@ -95,7 +95,7 @@ pub(crate) fn expect_unchanged(before: Option<&Entry>, put: &Put) -> Option<Expe
 /// It does not match its type or is too long.
 pub(crate) fn value(body: &ValueBody, before: Option<&Value>, was_secret: bool) -> Result<Value, Unfit> {
     if exact_json::is_lost(&body.value) {
-        return Err(Unfit::new("a value that can be kept", exact_json::LOST));
+        return Err(Unfit::new("a storable value", exact_json::LOST));
     }
     let kind = kind(body.kind, was_secret, || holdfast_formats::kind(&body.value))?;
     let notes = (body.description.as_deref(), body.tags.as_deref());
@@ -104,8 +104,9 @@ pub(crate) fn value(body: &ValueBody, before: Option<&Value>, was_secret: bool) 
     }
     // A secret without a text, as the API shows it, keeps its text.
     let previous = before.filter(|before| before.kind == ValueKind::Secret);
-    let previous =
-        previous.ok_or_else(|| Unfit::new("a secret", "it has no value, and had none that could stay"))?;
+    let previous = previous.ok_or_else(|| {
+        Unfit::new("a secret", "no value was given, and there is no previous secret to keep")
+    })?;
     Ok(Value { bytes: previous.bytes.clone(), ..of_bytes((kind, b""), notes, before)? })
 }
 
@@ -122,7 +123,7 @@ pub(crate) fn kind(
     match given {
         Some(kind) => Ok(kind),
         None if was_secret => {
-            Err(Unfit::new("said to be a secret still", "say with `kind` (--type) what it is"))
+            Err(Unfit::new("marked as a secret", "the key holds a secret, so `kind` (--type) is required"))
         }
         None => Ok(meant()),
     }
@@ -152,7 +153,7 @@ fn bytes(kind: ValueKind, value: &Json) -> Result<Cow<'_, [u8]>, Unfit> {
         // Numbers and booleans may be given as strings.
         (_, Json::String(text)) => Ok(text.as_bytes().into()),
         (ValueKind::Number | ValueKind::Boolean, value) => Ok(value.to_string().into_bytes().into()),
-        (kind, _) => Err(Unfit::new("a string", format!("a value of kind {kind} stands in JSON as one"))),
+        (kind, _) => Err(Unfit::new("a string", format!("a value of kind {kind} must be a JSON string"))),
     }
 }
 

@@ -83,7 +83,7 @@ fn unconditional(precondition: &Precondition, instead: &str) -> Result<()> {
     if precondition.expected().is_none() {
         return Ok(());
     }
-    let problem = Problem::new(Code::InvalidRequest, "If-Match is for a write of one value");
+    let problem = Problem::new(Code::InvalidRequest, "If-Match applies only to writes of a single value");
     Err(problem.with_hint(instead).into())
 }
 
@@ -146,7 +146,7 @@ fn newest_first<T>(count: usize, query: &PageQuery, row: impl Fn(usize) -> Optio
 }
 
 fn no_cursor(cursor: &str) -> ApiError {
-    refused(Code::InvalidRequest, format!("{cursor:?} is no cursor of this list"))
+    refused(Code::InvalidRequest, format!("invalid cursor {cursor:?} for this list"))
 }
 
 #[cfg(test)]

@@ -70,8 +70,8 @@ fn from_path(state: &Decided, org: OrgId, path: &NamespacePath) -> Result<Inheri
 
 fn of_org(state: &Decided, org: OrgId, settings: NamespaceSettings) -> Result<(Settings, Option<Reviewers>)> {
     let unknown_user = |name: Name| -> ApiError {
-        let problem = Problem::new(Code::NotFound, format!("member {name} does not exist"));
-        problem.with_hint("holdfast members lists them").into()
+        let problem = Problem::new(Code::NotFound, format!("user {name} does not exist"));
+        problem.with_hint("holdfast users lists them").into()
     };
     from_api::settings(state, org, settings).map_err(unknown_user)
 }
@@ -107,16 +107,14 @@ fn explained(state: &Decided, (id, found): (NamespaceId, &Namespace), content: &
     let mut will = vec![format!("{path}: its {} values can no longer be read", found.values)];
     let open = state.config.open_of(id).count();
     if open > 0 {
-        will.push(format!("{path}: {open} changes that are not published are withdrawn"));
+        will.push(format!("{path}: {open} unpublished changes are withdrawn"));
     }
     will.push(format!("the path {path} is free at once"));
     Shown {
         will,
-        touches: vec![format!("{path}, and nothing of any other: none inherits from it")],
-        irreversible: vec![format!(
-            "{path}: whatever is made there anew begins without values, at release 1"
-        )],
-        invariants: vec![proof("append_only", "what happened stays in the log: holdfast events")],
+        touches: vec![format!("{path} only: no namespace inherits from it")],
+        irreversible: vec![format!("{path}: a new namespace at this path starts empty, at release 1")],
+        invariants: vec![proof("append_only", "the history stays in the log: holdfast events")],
         state: bound(content),
         ..Shown::default()
     }

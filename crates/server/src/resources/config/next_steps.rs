@@ -55,7 +55,7 @@ fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(&'static s
 fn foreseen(caller: &Caller, state: &Decided, command: &Command, now: Timestamp) -> Option<String> {
     let context = Context { now, actor: caller.actor(), judged: None, request: None, cause: None, random: 0 };
     match holdfast_domain::decide(state, command, &context) {
-        Ok(decision) if decision.events.is_empty() => Some("you have done it".to_owned()),
+        Ok(decision) if decision.events.is_empty() => Some("you have already done this".to_owned()),
         Ok(_) => None,
         Err(rejection) if rejection.is_undecided() => None,
         Err(rejection) => Some(rejection.to_string()),

@@ -35,7 +35,7 @@ fn history(past: &History, id: NamespaceId) -> Result<&Arc<view::NamespaceRow>> 
         if past.is_broken() {
             view_quarantined()
         } else {
-            refused(Code::NotVisibleYet, "the history does not know the namespace yet")
+            refused(Code::NotVisibleYet, "the namespace is not in the history yet")
         }
     };
     past.namespace(id).ok_or_else(unknown)
@@ -52,8 +52,8 @@ async fn blocking<T: Send + 'static>(read: impl FnOnce() -> Result<T> + Send + '
 }
 
 fn unreadable(why: HistoryError) -> ApiError {
-    tracing::error!(%why, "a value of the past cannot be read");
-    refused(Code::Internal, format!("an older value cannot be read out of the log: {why}"))
+    tracing::error!(%why, "cannot read an older value");
+    refused(Code::Internal, format!("cannot read an older value from the log: {why}"))
 }
 
 /// `GET …/values/{key}/history`, newest first.
@@ -85,7 +85,7 @@ pub(crate) async fn value(
     blocking(move || {
         let found = match (query.version, query.event) {
             (Some(_), Some(_)) => {
-                return Err(refused(Code::InvalidRequest, "a version, or an event; not both"));
+                return Err(refused(Code::InvalidRequest, "specify a version or an event, not both"));
             }
             (Some(version), None) => {
                 let versions = history(&past, id)?.keys.get(&key);
@@ -122,7 +122,7 @@ impl PastValues {
         let (event, release) = match (query.release, query.event) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => {
-                return Err(refused(Code::InvalidRequest, "a release, or an event; not both"));
+                return Err(refused(Code::InvalidRequest, "specify a release or an event, not both"));
             }
             (None, Some(event)) => {
                 check_view(&past, event)?;
@@ -291,10 +291,10 @@ pub(crate) async fn rollback(
     let stages = rollouts::check_stages(stages)?;
     if in_steps && !stages.is_empty() {
         return Err(no_stages(
-            "of several releases only the first would go out: say the steps or the stages",
+            "steps and stages cannot be combined: only the first release would be rolled out",
         ));
     }
-    unconditional(&write.precondition, "GET …/compare says what would change")?;
+    unconditional(&write.precondition, "GET …/compare shows what would change")?;
     let past = with_history(&write.http, &write.state).await?;
     let (namespace, found) = (place.id, place.found);
     let (edits, more) = blocking(move || rollback_edits(&past, (namespace, &found), release)).await?;
@@ -302,16 +302,16 @@ pub(crate) async fn rollback(
         return Err(too_many_changes(release));
     }
     let note = if note.is_empty() { format!("back to release {release}") } else { note };
-    let note = Arc::from(if more { format!("{note} (a part of it)") } else { note });
+    let note = Arc::from(if more { format!("{note} (partial)") } else { note });
     // Where changes are reviewed, a rollback needs a review too. Otherwise it takes effect at once unless stages are
     // given; steps cannot be staged, since the next one would have to wait.
     match write.state.config.policy(namespace).direct {
         true => Ok(ConfigCommand::WriteInStages { namespace, edits, note, stages }),
         false if !stages.is_empty() => {
-            Err(no_stages("changes are reviewed here: a draft has its stages when it is published"))
+            Err(no_stages("this namespace requires reviews: set the stages when you publish the draft"))
         }
         false if edits.is_empty() => {
-            let detail = format!("nothing is different from release {release}: there is nothing to review");
+            let detail = format!("no differences from release {release}: there is nothing to review");
             Err(refused(Code::Conflict, detail))
         }
         false => Ok(ConfigCommand::Draft { namespace, title: note, edits }),
@@ -325,9 +325,9 @@ fn no_stages(why: &str) -> ApiError {
 fn too_many_changes(release: u32) -> ApiError {
     let (keys, bytes) = (limits::CONFIG_KEYS_PER_WRITE_MAX, limits::CONFIG_CHANGE_BYTES >> 20);
     let detail = format!(
-        "more is different from release {release} than one write can have: {keys} keys, or {bytes} MiB"
+        "too many differences from release {release} for one write (maximum {keys} keys or {bytes} MiB)"
     );
-    let hint = "say --in-steps (`in_steps` over HTTP), and it goes back in several releases";
+    let hint = "pass --in-steps (`in_steps` over HTTP) to roll back in several releases";
     Problem::new(Code::TooMany, detail).with_hint(hint).into()
 }
 

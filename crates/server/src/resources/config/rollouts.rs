@@ -56,7 +56,10 @@ fn row(state: &Decided, rollout: &Rollout) -> RolloutRow {
 
 /// `POST …/rollout`
 pub(crate) async fn step(write: Write<RolloutRequest>, place: NamespaceRef) -> Result<ConfigCommand> {
-    unconditional(&write.precondition, "say with `release` and `stage` what was looked at")?;
+    unconditional(
+        &write.precondition,
+        "use `release` and `stage` to give the expected state of the rollout",
+    )?;
     let RolloutRequest { act, release, stage, why } = write.body;
     let why = Arc::from(why);
     let step = match act {
@@ -72,7 +75,7 @@ pub(crate) async fn step(write: Write<RolloutRequest>, place: NamespaceRef) -> R
 /// The stage that the caller has seen, counted from zero.
 fn stage_index(stage: Option<u8>) -> Result<u8> {
     stage.and_then(|stage| stage.checked_sub(1)).ok_or_else(|| {
-        let problem = Problem::new(Code::InvalidRequest, "it does not say which stage was looked at");
+        let problem = Problem::new(Code::InvalidRequest, "the current stage is required");
         problem.with_path("stage").with_hint("holdfast config rollout show").into()
     })
 }
@@ -92,9 +95,9 @@ pub(crate) fn check_stages(stages: Stages) -> Result<Stages> {
     let is_number = |client: &&ClientId| client.as_str().bytes().all(|byte| byte.is_ascii_digit());
     let number = stages.as_slice().iter().flat_map(|stage| &stage.clients).find(is_number).cloned();
     let Some(number) = number else { return Ok(stages) };
-    let detail = format!("the stages name {number}, and a number is no client");
+    let detail = format!("invalid client name {number} in the stages: it must not be a number");
     let problem = Problem::new(Code::InvalidRequest, detail).with_path("stages");
-    Err(problem.with_hint("a percentage is written 10%").into())
+    Err(problem.with_hint("write a percentage as 10%").into())
 }
 
 /// `POST …/stages`
@@ -134,7 +137,7 @@ fn record(http: &Http, caller: &Caller, id: NamespaceId, word: ClientWord) -> Re
     let ClientWord { client, event, release, trouble, stays } = word;
     let state = http.core.state();
     if trouble.as_ref().is_some_and(|words| words.len() > limits::CONFIG_CLIENT_ERROR_BYTES) {
-        let detail = format!("the words are longer than {} bytes", limits::CONFIG_CLIENT_ERROR_BYTES);
+        let detail = format!("the error message is longer than {} bytes", limits::CONFIG_CLIENT_ERROR_BYTES);
         return Err(Problem::new(Code::InvalidRequest, detail).with_path("trouble").into());
     }
     let (wanted, _) = state.config.seen(id, Reader::Client(client.as_str())).release();
@@ -149,16 +152,16 @@ fn not_recorded(client: &ClientId, why: ReportError) -> ApiError {
     match why {
         ReportError::OfAnother => {
             let detail = format!("another caller has recently reported as the client {client}");
-            let hint = "give each client a name of its own, or wait until it has had no report for 2 minutes";
+            let hint = "give each client a unique name, or wait 2 minutes after its last report";
             Problem::new(Code::Conflict, detail).with_hint(hint).into()
         }
         ReportError::TooManyOfOne => {
             let most = CONFIG_CLIENTS_PER_CALLER_MAX;
-            refused(Code::TooMany, format!("one token speaks for {most} clients at most"))
+            refused(Code::TooMany, format!("too many clients for one token (maximum {most})"))
         }
         ReportError::TooMany => {
             let most = CONFIG_CLIENTS;
-            refused(Code::TooMany, format!("{most} clients have spoken lately, and no more are listened to"))
+            refused(Code::TooMany, format!("too many recently active clients (maximum {most})"))
         }
     }
 }

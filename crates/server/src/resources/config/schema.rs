@@ -70,12 +70,12 @@ fn inherited(state: &Decided, found: &Namespace) -> Option<Schema> {
 }
 
 fn explained(path: &NamespacePath, breaks: &Content) -> Shown {
-    let broken = breaks.iter().map(|(place, why)| format!("{place} breaks it: {why}"));
+    let broken = breaks.iter().map(|(place, why)| format!("{place} violates it: {why}"));
     Shown {
-        will: std::iter::once(format!("{path}: the schema holds from now on")).chain(broken).collect(),
-        touches: vec![format!("{path} and what inherits its schema; every value stays as it is")],
+        will: std::iter::once(format!("{path}: the schema is enforced from now on")).chain(broken).collect(),
+        touches: vec![format!("{path} and namespaces that inherit its schema; no value changes")],
         irreversible: Vec::new(),
-        invariants: vec![proof("append_only", "the schema before it stays in the log: holdfast events")],
+        invariants: vec![proof("append_only", "the previous schema stays in the log: holdfast events")],
         state: bound(breaks),
         ..Shown::default()
     }

@@ -250,8 +250,8 @@ fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<Stri
 
 /// The document would be too large.
 pub(crate) fn document_too_large() -> ApiError {
-    let detail = format!("one document has at most {} bytes of values", CONFIG_DOCUMENT_BYTES);
-    Problem::new(Code::TooMany, detail).with_hint("choose some of them with ?prefix=").into()
+    let detail = format!("document too large (maximum {} bytes of values)", CONFIG_DOCUMENT_BYTES);
+    Problem::new(Code::TooMany, detail).with_hint("select fewer values with ?prefix=").into()
 }
 
 /// Representations of one value.
@@ -337,7 +337,7 @@ pub(crate) fn convert_edits(
     namespace: NamespaceId,
     edits: Vec<EditBody>,
 ) -> Result<Vec<Edit>> {
-    unconditional(precondition, "say with `expect` which version each key must have")?;
+    unconditional(precondition, "use `expect` to give the required version of each key")?;
     from_api::edits((state, namespace), None, edits).map_err(|(key, why)| invalid_value(key, why))
 }
 

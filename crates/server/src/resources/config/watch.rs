@@ -126,8 +126,8 @@ fn not_named(path: &NamespacePath) -> ApiError {
 }
 
 pub(crate) fn view_quarantined() -> ApiError {
-    let problem = Problem::new(Code::Unavailable, "the view of configuration stands still here");
-    problem.with_hint("holdfast views rebuild config; other members may still tell it").into()
+    let problem = Problem::new(Code::Unavailable, "the config view is quarantined on this server");
+    problem.with_hint("holdfast views rebuild config; other members may still serve it").into()
 }
 
 /// The last change that a client has.
@@ -144,7 +144,7 @@ fn last(headers: &HeaderMap, query: &WatchQuery) -> Result<Option<LastChange>> {
         return Ok(query.after.map(last));
     };
     let id = value.to_str().ok().and_then(|text| read_id(text.trim()));
-    id.map(Some).ok_or_else(|| refused(Code::InvalidRequest, "Last-Event-ID is not the id of news"))
+    id.map(Some).ok_or_else(|| refused(Code::InvalidRequest, "Last-Event-ID is not a valid watch event id"))
 }
 
 /// Parses `EVENT.EPOCH@CLUSTER` or an event.
@@ -173,7 +173,7 @@ async fn start_position(http: &Http, last: Option<LastChange>) -> Result<Positio
         }
         let head = http.core.head().event;
         let detail = format!("there is no event {event}: the log ends at {head}");
-        let hint = "give `log` as well, and the watch begins anew where the log is another one";
+        let hint = "also pass `log`, so that the watch restarts if the log has been replaced";
         return Err(Problem::new(Code::EventAhead, detail).with_hint(hint).into());
     }
     let state = read::fresh(http, Some(event)).await?;

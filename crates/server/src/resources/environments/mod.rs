@@ -95,7 +95,7 @@ fn check_only_process(state: &State, env: &EnvironmentRef, process: &Name) -> Re
         [only] if *only == process => Ok(()),
         known if known.contains(&process) => {
             let detail = format!(
-                "{process} cannot be restarted by itself: the processes of an environment restart together"
+                "{process} cannot be restarted alone: the processes of an environment restart together"
             );
             let problem = Problem::new(Code::InvalidRequest, detail).with_path("process");
             Err(problem.with_hint("leave the process out").into())

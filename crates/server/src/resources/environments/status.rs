@@ -139,10 +139,10 @@ pub(crate) fn explanation(snapshot: &Snapshot, env: &EnvironmentRef) -> Explanat
         (0, None) => format!("{label} declares nothing yet"),
         _ if !snapshot.leads => format!("only the leader knows whether {label} is as declared"),
         _ if lines.iter().all(|line| line.severity == plan::Severity::Info) => {
-            format!("{label} runs as declared, but not well: {}", sentence(&lines[0]))
+            format!("{label} runs as declared, but is degraded: {}", sentence(&lines[0]))
         }
         (1, _) => format!("{label} is not as declared: {}", sentence(&lines[0])),
-        (count, _) => format!("{label} is not as declared, in {count} ways"),
+        (count, _) => format!("{label} is not as declared: {count} differences"),
     };
     let line = |line: plan::Difference| ExplanationLine {
         subject: line.subject,

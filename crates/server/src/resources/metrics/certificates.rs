@@ -17,7 +17,7 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     let left = first.map_or("+Inf".to_owned(), |end| (end.since(now).as_ms() / 1000).to_string());
     page.gauge(
         "certificate_left_seconds",
-        "Until the first served certificate expires; +Inf if there is none.",
+        "Seconds until the first served certificate expires; +Inf if there is none.",
         left,
     );
     let failed = stored.renewals.iter().filter(|(_, renewal)| renewal.failure().is_some());

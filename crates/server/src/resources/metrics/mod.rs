@@ -32,7 +32,7 @@ pub(crate) async fn show(State(http): State<Http>) -> Result<Response, ApiError>
 fn write(http: &Shared, is_closed: bool) -> String {
     // Not called `cluster`: many installations add a label of that name when they scrape.
     let mut page = Page::new("holdfast", Some(("holdfast_cluster", http.core.cluster_id())));
-    page.head("build_info", "gauge", "What runs here; always 1.");
+    page.head("build_info", "gauge", "Build information; always 1.");
     page.line("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
     cluster::authority(http, &mut page);
     log_figures(http, &mut page);
@@ -46,8 +46,7 @@ fn write(http: &Shared, is_closed: bool) -> String {
     configuration::figures(http, &mut page);
     certificates::figures(http, &mut page);
     volumes::figures(http, &mut page);
-    let help =
-        "1 if the master key of this member opens nothing that is sealed: it is missing, or another one.";
+    let help = "1 if this member cannot decrypt secrets: its master key is missing or wrong.";
     page.gauge("secrets_closed", help, u8::from(is_closed));
     audit_figures(http, &mut page);
     http_figures(http, &mut page);
@@ -59,23 +58,23 @@ fn log_figures(http: &Shared, page: &mut Page) {
     page.gauge("log_head_event", "The last durable event.", head.event);
     page.counter("log_entries_total", "Entries of the log: batches written and epochs opened.", head.index);
     page.gauge("state_applied_event", "The last event that readers see.", state.head);
-    let help = "From handing a batch to the log until it was durable.";
+    let help = "Time from submitting a batch to the log until it is durable.";
     page.histogram("log_append_seconds", help, &figures.append);
     let help = "How long the log's disk took to make a write durable; on each member.";
     page.histogram("log_sync_seconds", help, &figures.sync);
     let help = "Batches that the log did not confirm.";
     page.counter("log_append_failures_total", help, figures.append_failures());
     let endings = Outcome::ALL.map(|(ending, word)| (word, figures.commands(ending)));
-    page.by(("commands_total", "counter", "Commands answered, by how they ended."), "outcome", endings);
+    page.by(("commands_total", "counter", "Completed commands, by outcome."), "outcome", endings);
     let help = "Commands that a rule refused, by problem code.";
     page.by(("commands_refused_total", "counter", help), "code", figures.refusals());
-    page.gauge("command_queue", "Commands that wait to be decided.", http.core.queued());
-    page.gauge("command_queue_limit", "Commands that may wait.", COMMAND_QUEUE);
-    page.gauge("requests_remembered", "Verdicts within the horizon.", state.requests.len());
+    page.gauge("command_queue", "Commands in the queue.", http.core.queued());
+    page.gauge("command_queue_limit", "Capacity of the command queue.", COMMAND_QUEUE);
+    page.gauge("requests_remembered", "Request outcomes kept for deduplication.", state.requests.len());
     let kept = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_ID_TTL).as_ms() / 1000;
-    page.gauge("requests_remembered_seconds", "How old a request id may be.", kept);
+    page.gauge("requests_remembered_seconds", "Maximum accepted age of a request id.", kept);
     let trouble = u8::from(http.core.snapshot_trouble().is_some());
-    page.gauge("snapshot_failed", "1 if the last snapshot could not be made.", trouble);
+    page.gauge("snapshot_failed", "1 if the last snapshot failed.", trouble);
 }
 
 fn view_figures(http: &Shared, page: &mut Page) {
@@ -92,7 +91,7 @@ fn view_figures(http: &Shared, page: &mut Page) {
     let behind = views.iter().map(|(name, at, _)| (name, head.saturating_sub(*at)));
     page.by(("view_behind_events", "gauge", "Durable events that a view does not have yet."), "view", behind);
     let quarantined = views.iter().map(|(name, _, quarantined)| (name, u8::from(*quarantined)));
-    page.by(("view_quarantined", "gauge", "1 if a view was set aside."), "view", quarantined);
+    page.by(("view_quarantined", "gauge", "1 if a view is quarantined."), "view", quarantined);
 }
 
 /// From the log, so that all members report the same, also after a restart.
@@ -107,11 +106,11 @@ fn config_figures(http: &Shared, page: &mut Page) {
     };
     let help = "Changes of configuration that were published without approval (break-glass).";
     page.counter("config_break_glass_total", help, unreviewed.count);
-    let help = "Since the last of them; +Inf if there was none.";
+    let help = "Seconds since the last break-glass; +Inf if there was none.";
     page.gauge("config_break_glass_age_seconds", help, since(unreviewed.last));
-    let help = "Times that a namespace began to let through what had to be reviewed before.";
+    let help = "Times the review rules of a namespace were weakened.";
     page.counter("config_reviews_lowered_total", help, lowered.count);
-    let help = "Since the last of these; +Inf if there was none.";
+    let help = "Seconds since review rules were last weakened; +Inf if never.";
     page.gauge("config_reviews_lowered_age_seconds", help, since(lowered.last));
 }
 
@@ -120,21 +119,25 @@ fn backup_figures(http: &Shared, page: &mut Page) {
     let (state, head, now) = (http.core.state(), http.core.head().event, http.core.now());
     let seconds = |at: Timestamp| now.since(at).as_ms() as f64 / 1000.0;
     if let Some(made) = &state.backups.made {
-        page.gauge("backup_age_seconds", "Since the last backup that was read back.", seconds(made.at));
+        page.gauge("backup_age_seconds", "Age of the last verified backup.", seconds(made.at));
         page.gauge("backup_event", "The last event in the last backup.", made.event);
     }
     if let Some(drilled) = &state.backups.drilled {
-        page.gauge("backup_drill_age_seconds", "Since a drill last proved a backup.", seconds(drilled.at));
+        page.gauge(
+            "backup_drill_age_seconds",
+            "Seconds since the last successful restore drill.",
+            seconds(drilled.at),
+        );
     }
     let Some(backups) = http.cluster.as_ref().and_then(|cluster| cluster.backups()) else { return };
     let (report, failures) = (backups.report(), backups.failures());
     if let Some((event, complete)) = report.archived {
         let behind = head.get().saturating_sub(event.get());
         page.gauge("archive_behind_events", "Durable events that are not archived.", behind);
-        page.gauge("archive_age_seconds", "Since nothing was missing in the archive.", seconds(complete));
+        page.gauge("archive_age_seconds", "Seconds since the archive was last complete.", seconds(complete));
     }
     page.head("backup_failures_total", "counter", "Failures of a step since this process began.");
-    page.head("backup_failing", "gauge", "1 if a step failed when it was tried last.");
+    page.head("backup_failing", "gauge", "1 if the last attempt of a step failed.");
     for step in BackupStep::ALL {
         let failing = report.failing.iter().any(|(failing, ..)| *failing == step);
         let labels = [("step", step.as_str())];
@@ -145,38 +148,42 @@ fn backup_figures(http: &Shared, page: &mut Page) {
 
 fn audit_figures(http: &Shared, page: &mut Page) {
     let figures = http.audit.metrics();
-    page.gauge("audit_writable", "1 if attempts can be written down.", u8::from(figures.is_writable));
+    page.gauge("audit_writable", "1 if the audit journal is writable.", u8::from(figures.is_writable));
     let help = "Lines of the journal that were written and are missing.";
     page.gauge("audit_missing_lines", help, figures.missing);
-    let help = "Times that the file in use was moved, deleted or cut short under this process.";
+    let help = "Times the open journal file was moved, deleted or truncated externally.";
     page.counter("audit_files_taken_total", help, figures.taken);
-    page.gauge("audit_queue", "Attempts that wait to be written down.", figures.queued);
-    page.gauge("audit_queue_limit", "Attempts that may wait.", AUDIT_QUEUE);
+    page.gauge("audit_queue", "Audit records waiting to be written.", figures.queued);
+    page.gauge("audit_queue_limit", "Capacity of the audit queue.", AUDIT_QUEUE);
     let count = |kind: &str| figures.written.get(kind).copied().unwrap_or_default();
     let lines = holdfast_api::AuditType::ALL.map(|kind| (kind.as_str(), count(kind.as_str())));
     page.by(("audit_lines_total", "counter", "Lines written since the start, by type."), "type", lines);
-    page.counter("audit_counted_total", "Attempts of floods that were only counted.", figures.counted);
-    page.counter("audit_lost_total", "Attempts that could not be written down.", figures.lost);
+    page.counter(
+        "audit_counted_total",
+        "Attempts only counted, not recorded, during floods.",
+        figures.counted,
+    );
+    page.counter("audit_lost_total", "Audit records that could not be written.", figures.lost);
 }
 
 fn http_figures(http: &Shared, page: &mut Page) {
     let (people, nodes) = (&http.streams, &http.node_streams);
-    page.gauge("streams", "Streams and long polls of people open.", people.taken());
-    page.gauge("streams_limit", "Streams and long polls of people that may be open.", people.most());
-    page.gauge("node_streams", "Streams and long polls of nodes open.", nodes.taken());
-    page.gauge("node_streams_limit", "Streams and long polls of nodes that may be open.", nodes.most());
+    page.gauge("streams", "Open user streams and long polls.", people.taken());
+    page.gauge("streams_limit", "Maximum user streams and long polls.", people.most());
+    page.gauge("node_streams", "Open node streams and long polls.", nodes.taken());
+    page.gauge("node_streams_limit", "Maximum node streams and long polls.", nodes.most());
     let (watches, news) = (&http.watches, &http.change_feed);
-    page.gauge("config_watches", "Watches of configuration open.", watches.taken());
-    page.gauge("config_watches_limit", "Watches of configuration that may be open.", watches.most());
-    page.counter("config_news_total", "News of configuration sent to watches.", news.sent());
-    let help = "How often a watch was too far back and read the log.";
+    page.gauge("config_watches", "Open configuration watches.", watches.taken());
+    page.gauge("config_watches_limit", "Maximum configuration watches.", watches.most());
+    page.counter("config_news_total", "Configuration updates sent to watches.", news.sent());
+    let help = "Times a lagging watch caught up from the log.";
     page.counter("config_catch_ups_total", help, news.log_reads());
     page.gauge("sessions", "Sessions open on this server.", http.sessions.count());
-    page.by(("logins_total", "counter", "Logins by what came of them."), "outcome", http.logins.counts());
-    page.counter("requests_too_fast_total", "Requests that came too fast.", http.rate_limiter.turned_away());
-    let help = "From a request until its answer, but of streams.";
+    page.by(("logins_total", "counter", "Logins, by outcome."), "outcome", http.logins.counts());
+    page.counter("requests_too_fast_total", "Rate-limited requests.", http.rate_limiter.turned_away());
+    let help = "HTTP request duration, excluding streams.";
     page.histogram("http_request_seconds", help, &http.figures.took);
-    page.head("http_requests_total", "counter", "Answers by method, path and status.");
+    page.head("http_requests_total", "counter", "Responses by method, path and status.");
     let requests = http.figures.requests.lock().clone();
     for ((method, path, status), count) in requests {
         page.line(

@@ -37,17 +37,17 @@ fn leases(http: &Shared, page: &mut Page) {
     // The longest silent ones are listed individually.
     leases.sort_unstable_by_key(|(age, id, _, role)| (Reverse(*age), *id, *role));
     let left_out = leases.len().saturating_sub(METRICS_NODES);
-    page.gauge("leases_left_out", "Roles of nodes that have no lines of their own here.", left_out);
-    page.head("lease_age_seconds", "gauge", "Since a role of a node was last heard of.");
+    page.gauge("leases_left_out", "Node roles omitted from the per-node series.", left_out);
+    page.head("lease_age_seconds", "gauge", "Seconds since the last heartbeat of a node role.");
     for (age, id, name, role) in leases.iter().take(METRICS_NODES) {
         let id = id.to_string();
         let labels = [("node", id.as_str()), ("name", name), ("role", role)];
         page.line("lease_age_seconds", &labels, *age as f64 / 1000.0);
     }
     let apart = observed.nodes.values().filter(|seen| seen.apart.is_some()).count();
-    page.gauge("nodes_apart", "Nodes that hold a plan which this log never made.", apart);
+    page.gauge("nodes_apart", "Nodes that hold a plan from another log.", apart);
     let short = observed.nodes.values().filter_map(|seen| seen.agent.as_ref()?.pressure).count();
-    page.gauge("nodes_short", "Nodes that take no new instances for want of something.", short);
+    page.gauge("nodes_short", "Nodes that accept no new instances due to resource pressure.", short);
     let drains =
         state.nodes.keys().filter_map(|id| holdfast_domain::plan::drain(&state, *id, &observed, now));
     let stuck = drains.filter(|drain| !drain.stuck.is_empty()).count();
@@ -89,7 +89,7 @@ fn states(http: &Shared, page: &mut Page) {
     const DEPLOYS: [Deploy; 5] =
         [Deploy::Started, Deploy::Rolling, Deploy::Cutover, Deploy::Succeeded, Deploy::Failed];
     let state = http.core.state();
-    page.head("nodes", "gauge", "Nodes enrolled, by where they are in their life and how well they are.");
+    page.head("nodes", "gauge", "Enrolled nodes, by state and health.");
     for at in NODES {
         for health in [NodeHealth::Reachable, NodeHealth::Offline] {
             let these = state.nodes.values().filter(|node| node.state == at && node.health == health);
@@ -97,14 +97,14 @@ fn states(http: &Shared, page: &mut Page) {
         }
     }
     let instances = counted(INSTANCES, state.instances.values().map(|instance| instance.state));
-    page.by(("instances", "gauge", "Instances, by where they are in their life."), "state", instances);
+    page.by(("instances", "gauge", "Instances, by state."), "state", instances);
     let deploys = counted(DEPLOYS, state.deploys.values().map(|deploy| deploy.state));
-    let help = "Deploys of this log, by where they are or how they ended.";
+    let help = "Deploys of this log, by state.";
     page.by(("deploys", "gauge", help), "state", deploys);
     let now = http.core.now();
     let under_way = state.deploys.values().filter(|deploy| deploy.state.is_active());
     let overdue = under_way.map(|deploy| now.since(deploy.deadline).as_ms()).max().unwrap_or(0);
-    let help = "How far the deploy that is under way for longest past its deadline is past it; 0 if none is.";
+    let help = "How far the most overdue running deploy is past its deadline; 0 if none is.";
     page.gauge("deploy_overdue_seconds", help, overdue as f64 / 1000.0);
 }
 

@@ -29,14 +29,14 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     // Those with alerts are listed first.
     current.sort_by_key(|(_, volume)| Reverse(volume.alerts.len()));
     let left_out = current.len().saturating_sub(METRICS_NODES);
-    page.gauge("volumes_left_out", "Volumes that have no lines of their own here.", left_out);
+    page.gauge("volumes_left_out", "Volumes omitted from the per-volume series.", left_out);
     current.truncate(METRICS_NODES);
     let rows = Rows { state: &state, observed: &observed, now };
     let usage = || current.iter().filter_map(|(id, volume)| Some((id, rows.usage(**id, volume)?)));
     let used = usage().map(|(id, usage)| (id, usage.used.bytes()));
-    page.by(("volume_used_bytes", "gauge", "What the files of a volume take."), "volume", used);
+    page.by(("volume_used_bytes", "gauge", "Space used by the files of a volume."), "volume", used);
     let free = usage().map(|(id, usage)| (id, usage.free.bytes()));
-    page.by(("volume_free_bytes", "gauge", "What can still be written to a volume."), "volume", free);
+    page.by(("volume_free_bytes", "gauge", "Free space of a volume."), "volume", free);
     let ages = current.iter().map(|(id, volume)| {
         let age = volume.last_proven().map(|backup| now.since(backup.at).as_ms() / 1000);
         (id, age.map_or("+Inf".to_owned(), |age| age.to_string()))
@@ -50,6 +50,6 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
             holdfast_domain::volumes::room(&state, *id, seen.agent.as_ref()?.volumes.as_ref()?).bytes(),
         ))
     });
-    let help = "The size of further volumes that fit on a node.";
+    let help = "Space available for new volumes on a node.";
     page.by(("volume_room_bytes", "gauge", help), "node", rooms.take(METRICS_NODES));
 }

@@ -25,7 +25,7 @@ pub(crate) async fn confirm(write: Write<ActRequest>, node: NodeId) -> Result<Gu
 fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<Shown> {
     let name = &node.name;
     if node.health != NodeHealth::Offline {
-        let detail = format!("node {name} is not offline: its lease is not over");
+        let detail = format!("node {name} is not offline: its lease has not expired");
         return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes drain {name}")));
     }
     let movable = || state.instances_on(id).filter(|(id, _)| state.volumes.of_instance(*id).next().is_none());

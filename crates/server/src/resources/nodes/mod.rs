@@ -192,7 +192,7 @@ pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Resu
     }
     alive(&http, join)?;
     if body.roles.is_empty() {
-        return Err(refused(Code::InvalidRequest, "a node plays at least one role: agent or edge"));
+        return Err(refused(Code::InvalidRequest, "a node needs at least one role: agent or edge"));
     }
     if body.host_networks.as_ref().is_some_and(|networks| networks.len() > limits::HOST_NETWORKS + 1) {
         return Err(refused(Code::InvalidRequest, "too many host networks"));
@@ -281,7 +281,8 @@ fn no_entry(why: &str) -> ApiError {
 
 /// The credential was in the first answer only and is not stored.
 fn enrolled_before(submission: &Submission, executed: &Executed) -> ApiError {
-    let detail = "this request enrolled its node before; the credential was in the first answer only";
+    let detail =
+        "this request already enrolled its node; the credential was returned only in the first response";
     let problem =
         Problem::new(Code::Conflict, detail).with_request(submission.id).with_outcome(Outcome::Executed);
     let problem = problem.with_hint("make a new join token and enrol under another name");

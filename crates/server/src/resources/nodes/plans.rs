@@ -101,7 +101,7 @@ async fn answer(
 
 /// Checks the name of a plan.
 pub(crate) fn named(held: Held) -> Result<Held> {
-    if held.is_sound() { Ok(held) } else { Err(refused(Code::InvalidRequest, "no plan has such a name")) }
+    if held.is_sound() { Ok(held) } else { Err(refused(Code::InvalidRequest, "invalid plan identifier")) }
 }
 
 /// Fails if a node was not enrolled with this role.

@@ -55,16 +55,16 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Shown
     }
     let count: u32 = of.values().sum();
     if node.roles.contains(&NodeRole::Agent) {
-        will.push(format!("{name} takes no instance any more, until holdfast nodes activate {name}"));
+        will.push(format!("{name} accepts no instances until holdfast nodes activate {name}"));
         will.push(format!(
-            "its {count} instances are stopped as edges let go of them, whether or not others have taken \
-             their place; they are replaced on other nodes where there is room"
+            "its {count} instances are stopped once edges have drained them, even if no replacement is \
+             running; they are replaced on other nodes where there is room"
         ));
     }
     will.extend(warnings::staying_on(state, id));
     if node.roles.contains(&NodeRole::Edge) {
         will.push(
-            "its edge takes no new connection; the open ones go on while their instances do".to_owned(),
+            "its edge accepts no new connections; open ones last as long as their instances run".to_owned(),
         );
     }
     Shown {
@@ -72,14 +72,11 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Shown
         touches: touched(state, id, &of),
         irreversible: match count {
             0 => Vec::new(),
-            _ => vec!["what those instances have in memory, and the connections they hold open".to_owned()],
+            _ => vec!["the in-memory state and open connections of those instances".to_owned()],
         },
         invariants: vec![proof(
             "route_is_never_crossed",
-            format!(
-                "an instance is stopped once edges have let go of it, or have had {} to",
-                limits::DRAIN_WAIT
-            ),
+            format!("an instance is stopped once edges have drained it, or after {}", limits::DRAIN_WAIT),
         )],
         facts: instances::facts(state, state.instances_on(id)),
         state: bound(content),
@@ -104,7 +101,7 @@ fn touched(state: &State, id: NodeId, of: &BTreeMap<String, u32>) -> Vec<String>
     }
     let elsewhere = state.nodes.iter().any(|(other, node)| *other != id && node.takes_instances());
     if !of.is_empty() && !elsewhere {
-        touches.push("no other node takes instances: nothing replaces them".to_owned());
+        touches.push("no other node accepts instances: they are not replaced".to_owned());
     }
     touches
 }
@@ -127,18 +124,18 @@ fn removing(state: &State, id: NodeId, node: &Node, observed: &Observed, content
             check_stopped(state, id, node, observed, holds)?;
             invariants.push(proof(
                 PARTIAL_VIEW_REMOVES_NOTHING,
-                "it is heard, and has said that everything is stopped",
+                "it is reachable and reports that everything is stopped",
             ));
         }
     }
     let mut will = vec![
-        "its credential opens nothing any more, and its name is free".to_owned(),
+        "its credential is revoked, and its name is free".to_owned(),
         "the machine can become a node again with a new secret: holdfast nodes join-token".to_owned(),
     ];
     if holds > 0 {
         will.push(format!(
-            "{holds} instances that it was not heard to stop are forgotten; if it is not switched off, it \
-             keeps running and routing them"
+            "{holds} instances not confirmed as stopped are forgotten; if it is not switched off, it keeps \
+             running and routing them"
         ));
     }
     Ok(Shown {
@@ -159,17 +156,17 @@ fn removing(state: &State, id: NodeId, node: &Node, observed: &Observed, content
 fn check_stopped(state: &State, id: NodeId, node: &Node, observed: &Observed, holds: usize) -> Result<()> {
     let seen = observed.nodes.get(&id);
     let why = if holds > 0 {
-        format!("it still stops {holds} instances")
+        format!("it is still stopping {holds} instances")
     } else if node.roles.contains(&NodeRole::Edge)
         && seen.and_then(|seen| seen.edge.as_ref()).is_none_or(|edge| edge.generation < state.edge_generation)
     {
-        "its edge has not said that it has let go of its routes".to_owned()
+        "its edge has not confirmed that its routes are removed".to_owned()
     } else {
         return Ok(());
     };
     Err(refused(
         Code::Denied,
-        format!("denied by {PARTIAL_VIEW_REMOVES_NOTHING}: node {} is heard, and {why}", node.name),
+        format!("denied by {PARTIAL_VIEW_REMOVES_NOTHING}: node {} is reachable, and {why}", node.name),
     )
-    .with_hint("ask again in a while; holdfast nodes shows what it holds"))
+    .with_hint("retry later; holdfast nodes shows its instances"))
 }

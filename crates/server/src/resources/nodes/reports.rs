@@ -58,8 +58,11 @@ pub(crate) async fn report(
     let node = caller.node()?;
     let ReportRequest { mut transitions } = request.json()?;
     if transitions.len() > limits::REPORT_BATCH {
-        let detail =
-            format!("{} transitions in one report; {} is the most", transitions.len(), limits::REPORT_BATCH);
+        let detail = format!(
+            "too many transitions in one report: {} (maximum {})",
+            transitions.len(),
+            limits::REPORT_BATCH
+        );
         return Err(refused(Code::TooMany, detail));
     }
     check_agent(&http, node)?;
@@ -84,7 +87,7 @@ pub(crate) fn check_agent(http: &Http, node: NodeId) -> Result<()> {
         return Err(refused(Code::Conflict, why));
     }
     if !http.core.heartbeats().has_reported(node, NodeRole::Agent) {
-        let detail = "this server has not heard yet which plan the node's agent holds";
+        let detail = "this server does not know yet which plan the node's agent holds";
         return Err(refused(Code::Unavailable, detail).with_hint("renew the lease, and report it again"));
     }
     if http.core.heartbeats().is_switching(node) {

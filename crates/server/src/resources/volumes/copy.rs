@@ -100,14 +100,14 @@ pub(crate) async fn into(
         never = upload => never,
         () = stopping.stopped() => Err("the server is stopping".into()),
     };
-    let again = "files that arrived whole are in the volume; the same command copies all again";
+    let again = "completely transferred files are in the volume; the same command copies everything again";
     match last {
         Ok(Frame::Refused(why)) => Err(refused(Code::Conflict, why)),
         Ok(Frame::Failed(why)) => Err(refused(Code::VolumeFailed, why).with_hint(again)),
         Ok(_) => Ok(StatusCode::NO_CONTENT.into_response()),
         Err(why) => {
             let detail =
-                format!("the agent on node {} did not say how the copy ended: {why}", copy.node_name);
+                format!("the agent on node {} did not report the result of the copy: {why}", copy.node_name);
             Err(refused(Code::UnknownOutcome, detail).with_hint(again))
         }
     }

@@ -126,8 +126,8 @@ fn replacing(state: &State, (id, old): (VolumeId, &Volume), loss: Loss, shown: &
         (Some(from), Some(to)) => format!("lost: all that was written from {from} to {to}"),
     });
     shown.irreversible.push(format!(
-        "the old volume {id} is fenced for ever: no instance gets it again; it keeps its data and its room on \
-         {node} until you delete it"
+        "the old volume {id} is fenced permanently: no instance gets it again; it keeps its data and disk \
+         space on {node} until you delete it"
     ));
     if old.offline.is_none() {
         let why = format!("{node} is online, and stops the old instance before the new one starts");

@@ -166,7 +166,7 @@ fn variables(
         if !BACKUP_STORE_VARIABLES.contains(&name.as_str()) {
             return Err(invalid(
                 "credentials",
-                format!("a store takes only {}", BACKUP_STORE_VARIABLES.join(", ")),
+                format!("a store accepts only {}", BACKUP_STORE_VARIABLES.join(", ")),
             ));
         }
         if value.len() > limits::REGISTRY_SECRET_BYTES || !value.bytes().all(|byte| byte.is_ascii_graphic()) {

@@ -151,7 +151,7 @@ impl Rows<'_> {
                 Some(_) => format!("holdfast volumes restore {name} --to NODE"),
                 None => format!("holdfast volumes restore {name} --backup ID --to NODE, if it has a backup"),
             };
-            let hint = format!("it goes on when the node returns; if that is gone for good: {way}");
+            let hint = format!("it resumes when the node returns; if the node is permanently lost: {way}");
             add(format!("node {node} is offline since {since}"), hint);
         }
         if self.is_nearly_full(id, volume) {
@@ -198,7 +198,7 @@ fn restore_hint(name: &str, volume: &Volume) -> String {
         (None, Some(snapshot), _) => format!("{restore} --snapshot {}", snapshot.number),
         (None, None, Some(backup)) => format!("{restore} --backup {:.8} (not proven)", backup.id),
         (None, None, None) => {
-            "it has no snapshot and no backup; see docs/runbooks/restore-volume.md".to_owned()
+            "it has no snapshot and no backup to restore; check dmesg on its node for disk errors".to_owned()
         }
     }
 }

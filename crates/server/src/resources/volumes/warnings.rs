@@ -92,8 +92,8 @@ pub(crate) fn unknown_on(state: &State, observed: &Observed, node: NodeId) -> Op
     let ids: Vec<String> = state.volumes.unknown(node, seen).map(|id| id.to_string()).collect();
     (!ids.is_empty()).then(|| {
         format!(
-            "{} keeps volumes that this log does not know, and no app gets their data: {}; see \
-             docs/runbooks/restore.md",
+            "{} keeps volumes that this log does not know, and no app gets their data: {}; to recover one \
+             from its backup: holdfast volumes restore NAME --repository STORE/ID --foreign --size SIZE",
             node_name(state, node),
             ids.join(", ")
         )
@@ -111,7 +111,8 @@ pub(crate) fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = St
     let current = state.volumes.on_node(node).filter(|(_, volume)| volume.is_current());
     current.take(ADOPT_LISTED_NAMES_MAX).map(move |(id, volume)| {
         format!(
-            "volume {} stays on {}, and its process starts nowhere else until: holdfast volumes restore {} --to NODE",
+            "volume {} stays on {}, and its process cannot start elsewhere until you run: holdfast volumes \
+             restore {} --to NODE",
             volume.label,
             node_name(state, node),
             handle(id, volume)
@@ -123,7 +124,7 @@ pub(crate) fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = St
 pub(crate) fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     let fenced = state.volumes.on_node(node).filter(|(_, volume)| volume.desired == DesiredVolume::Fenced);
     let text = |(id, label)| {
-        format!("the fenced volume {label} ({id}) is given up with its snapshots; its backups stay")
+        format!("the fenced volume {label} ({id}) is abandoned with its snapshots; its backups stay")
     };
     fenced.take(ADOPT_LISTED_NAMES_MAX).map(|(id, volume)| (id, &volume.label)).map(text)
 }

@@ -47,7 +47,7 @@ async fn a_change_is_drafted_reviewed_and_published_as_one_release() {
     let approved = desk.approve("bob", change).await.expect("approved");
     assert_eq!(kinds(&approved), ["change.approved", "request.decided"]);
     let twice = desk.approve("bob", change).await.expect("one yes each");
-    assert_eq!(twice.result.unchanged.as_deref(), Some("approved before"));
+    assert_eq!(twice.result.unchanged.as_deref(), Some("already approved"));
     let ready = row(&desk, change).await;
     assert_eq!((ready.stage, ready.approvals, ready.needed), (ChangeStage::Approved, 1, 1));
     assert_eq!(problem(desk.publish("cid", change).await).code, Code::NotAReviewer);
@@ -177,8 +177,8 @@ async fn base_change_voids_approvals_and_shows_its_values() {
 
     let view = desk.as_("bob").change(&main, late).await.expect("a change");
     assert_eq!((view.change.stage, view.change.approvals), (ChangeStage::Draft, 0));
-    assert_eq!(view.change.suspended.as_deref(), Some("release 2 moved what it was based on"));
-    assert!(view.steps.last().expect("a step").text.ends_with("moved a: approvals are void"));
+    assert_eq!(view.change.suspended.as_deref(), Some("release 2 changed values it was based on"));
+    assert!(view.steps.last().expect("a step").text.ends_with("changed a: approvals were reset"));
     let [a, c] = &view.edits[..] else { panic!("{:?}", view.edits) };
     assert_eq!((&a.key, a.base_version, a.now_version), (&key("a"), 1, 2));
     let text = |row: &Option<holdfast_api::ValueRow>| row.as_ref().map(|row| row.value.clone());
@@ -231,7 +231,7 @@ async fn inherited_fallback_value_is_shown_before_approval() {
     published("shop", "everywhere else").await;
     let change = desk.draft("cid", vec![inherit]).await;
     let summary = display::difference(&desk.as_("vic").change(&org(), change).await.expect("a change"));
-    assert_eq!(summary, ["  ~ a = here → everywhere else", "      what shop has shows again"]);
+    assert_eq!(summary, ["  ~ a = here → everywhere else", "      the value from shop applies again"]);
 }
 
 #[tokio::test]

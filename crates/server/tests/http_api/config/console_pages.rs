@@ -65,7 +65,7 @@ async fn change_lists_available_actions_and_callers_blockers() {
     assert_eq!(why(&ready, "publish"), None);
     desk.settings("shop/prod", Settings { approvals: Some(2), ..reviewed() }).await;
     let again = steps(&desk, "bob", change).await;
-    assert_eq!(why(&again, "approve"), Some("you have done it"));
+    assert_eq!(why(&again, "approve"), Some("you have already done this"));
     desk.settings("shop/prod", reviewed()).await;
     desk.publish("bob", change).await.expect("published");
     assert_eq!(steps(&desk, "ann", change).await, []);
@@ -88,7 +88,7 @@ async fn listed_value_names_namespace_it_shadows() {
     assert!(page.contains("this namespace, overrides <a href=\"/config/shop\">shop</a>"), "{page}");
     assert!(!page.contains("/do/"), "a viewer changes nothing");
     let value = visitor.page("/config/shop%2Fprod/values/pool").await;
-    for expected in ["this holds", "hidden by a nearer one", "version 1", "/events?after="] {
+    for expected in ["in effect", "overridden", "version 1", "/events?after="] {
         assert!(value.contains(expected), "{expected}: {value}");
     }
 }
@@ -181,7 +181,7 @@ async fn shows_approvals_voided_by_another_release() {
     desk.publish("bob", first).await.expect("published");
     let page = Visitor::new(&desk.api, "hf_ann").await.page(&format!("/changes/{second}")).await;
     for expected in [
-        "release 1 moved a: approvals are void",
+        "release 1 changed a: approvals were reset",
         "<dt>Approved by</dt><dd>none</dd>",
         "Changed since: </strong>now version 1",
         "values it is based on have changed",

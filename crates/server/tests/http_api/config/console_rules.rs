@@ -15,7 +15,10 @@ async fn rules_form_saves_without_overwriting_concurrent_update() {
     let place = [("namespace", "shop/prod"), ("from_page", at), ("direct", "no"), ("people", "bob")];
     let (status, text) = ann.send(at, "set-rules", &[&place[..], &[("approvals", "many")]].concat()).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
-    assert!(text.contains("is not a number that it can be") && text.contains("value=\"many\""), "{text}");
+    assert!(
+        text.contains("is not a valid number for this field") && text.contains("value=\"many\""),
+        "{text}"
+    );
     let seen = hidden(&page, "set-rules", "seen");
     let fields = [&place[..], &[("approvals", "2"), ("seen", seen.as_str())]].concat();
     let (status, text) = ann.send(at, "set-rules", &fields).await;
@@ -99,7 +102,7 @@ async fn schema_form_previews_violations_and_redisplays_invalid() {
         [&place[..], &[("schema", "{ \"properties\": { \"port\": { \"type\": \"integer\" } } }")]].concat();
     let (status, text) = ann.send(at, "set-schema", &ports).await;
     assert!(status == StatusCode::OK && text.contains("Nothing has been done yet."), "{status}: {text}");
-    assert!(text.contains("shop port breaks it"), "{text}");
+    assert!(text.contains("shop port violates it"), "{text}");
     assert!(!ann.page(at).await.contains("integer"), "nobody has confirmed it");
     let token = hidden(&text, "set-schema", "confirm");
     let confirmed = [&ports[..], &[("explained", "yes"), ("confirm", token.as_str())]].concat();

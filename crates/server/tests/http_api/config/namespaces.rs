@@ -52,13 +52,13 @@ async fn rejects_invalid_namespace_requests_with_reason() {
     };
     let nobody = ReviewersBody { roles: Vec::new(), people: vec!["nobody".parse().expect("a name")] };
     for (request, code, expected) in [
-        (create("shop", None, settings()), Code::NameTaken, "shop exists already"),
+        (create("shop", None, settings()), Code::NameTaken, "shop already exists"),
         (create("other/prod", None, settings()), Code::NotFound, "create other first"),
         (create("other", Some("nowhere"), settings()), Code::NotFound, "namespace nowhere does not exist"),
         (
             create("other", None, NamespaceSettings { reviewers: Some(nobody), ..settings() }),
             Code::NotFound,
-            "member nobody does not exist",
+            "user nobody does not exist",
         ),
         (
             create("other", None, NamespaceSettings { approvals: Some(99), ..settings() }),
@@ -189,7 +189,7 @@ async fn breaking_schema_lists_violations_and_needs_confirmation() {
     assert_eq!(breaks.code, Code::SchemaViolated);
     assert!(breaks.detail.contains("shop port: "), "{breaks:?}");
     let explained = owner.explain_act(at, api.id(), &ports).await.expect("explained");
-    assert!(explained.will.iter().any(|line| line.contains("shop port breaks it")), "{explained:?}");
+    assert!(explained.will.iter().any(|line| line.contains("shop port violates it")), "{explained:?}");
     let by = ConfirmedBy::Script;
     owner.run_act::<ActDone>(at, api.id(), Some((&explained.token, by)), &ports).await.expect("set");
     let held = owner.read(routes::NAMESPACE_SCHEMA, &[&main_org(), &path("shop")]).await.expect("a schema");

@@ -101,7 +101,7 @@ pub fn write(dir: &Path, values: &Values, replace: bool) -> Result<(), Failure> 
     let earlier = about(dir, &folder)?;
     match (&earlier, replace) {
         (None, _) if is_used => {
-            let what = format!("{} has other files than an export", dir.display());
+            let what = format!("{} contains files that are not part of an export", dir.display());
             return Err(Failure::usage(what, "name a directory that is new or empty"));
         }
         (Some(_), false) => {

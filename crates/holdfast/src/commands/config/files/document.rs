@@ -133,7 +133,7 @@ mod tests {
         let number = "9".repeat(39);
         let text = format!("{{\"a\": 1, \"b\": [-{number}]}}");
         let fault = json(&text).expect_err("it would be rounded");
-        assert!(fault.what.contains("b: a whole number in it is longer"), "{fault:?}");
+        assert!(fault.what.contains("b: it contains an integer longer"), "{fault:?}");
         let read = all(Format::Yaml, &text, Keys::Whole).expect("YAML");
         assert_eq!(read["b"].value, serde_json::json!([format!("-{number}")]));
         assert_eq!(

@@ -155,7 +155,7 @@ pub fn format_of(place: &Path) -> Option<Format> {
 /// Reads a file or directory.
 pub fn read(place: &Path, format: Option<Format>, keys: Keys) -> Result<Source, Failure> {
     let Some(format) = format.or_else(|| format_of(place)) else {
-        let what = format!("the name of {} does not tell its format", place.display());
+        let what = format!("cannot detect the format of {} from its name", place.display());
         return Err(Failure::usage(what, "--format dir, json, yaml, toml or dotenv"));
     };
     if keys == Keys::Levels && matches!(format, Format::Dir | Format::Dotenv) {

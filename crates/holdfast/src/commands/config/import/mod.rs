@@ -143,7 +143,7 @@ async fn read(args: &ImportArgs) -> Result<(Source, String), Failure> {
             let keys = if args.nested { Keys::Levels } else { Keys::Whole };
             Ok((files::read(place, args.format, keys)?, place.display().to_string()))
         }
-        (None, None) => Err(Failure::usage("no source is named", "name a file or a directory")),
+        (None, None) => Err(Failure::usage("no source given", "name a file or a directory")),
     }
 }
 
@@ -377,7 +377,7 @@ fn one_request(context: &Context, steps: usize) -> Result<(), Failure> {
     if steps < 2 || !context.names_request() {
         return Ok(());
     }
-    let what = format!("this takes {steps} writes, and --request-id names one");
+    let what = format!("this requires {steps} writes, but --request-id identifies only one");
     Err(Failure::usage(what, "omit --request-id: a repeated import continues where it stopped"))
 }
 

@@ -98,7 +98,7 @@ impl Writes<'_> {
             return Ok(());
         }
         self.context.write(routes::CHANGE_SUBMIT, &[&self.context.org, &change], &()).await?;
-        changes::next(self.context, &format!("a reviewer says: holdfast config approve {change}"));
+        changes::next(self.context, &format!("ask a reviewer to run: holdfast config approve {change}"));
         Ok(())
     }
 

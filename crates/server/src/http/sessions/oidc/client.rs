@@ -71,9 +71,9 @@ impl Client {
     }
 
     pub(crate) fn unavailable(&self, why: impl std::fmt::Display) -> ApiError {
-        let detail = format!("{} could not be asked: {why}", self.settings.title);
+        let detail = format!("request to {} failed: {why}", self.settings.title);
         let problem = Problem::new(Code::ProviderUnavailable, shown(&detail));
-        problem.with_hint("try again in a while, or log in with a password or a token").into()
+        problem.with_hint("try again later, or log in with a password or a token").into()
     }
 
     pub(crate) fn refused(&self, why: impl std::fmt::Display) -> ApiError {
@@ -118,7 +118,7 @@ impl Client {
             .map_err(|error| self.unavailable(format_args!("its metadata is invalid: {error}")))?;
         if document.issuer != *issuer {
             let message =
-                format_args!("its metadata names the issuer {}, and the settings {issuer}", document.issuer);
+                format_args!("its metadata names the issuer {}, expected {issuer}", document.issuer);
             return Err(self.unavailable(message));
         }
         let keys = self.read(&document.jwks_uri).await?;
@@ -141,12 +141,12 @@ impl Client {
         let response = self.fetch.get(&url).await.map_err(|error| self.unavailable(error))?;
         match response.status.as_u16() {
             200 => Ok(response.body),
-            status => Err(self.unavailable(format_args!("{url} answers {status}"))),
+            status => Err(self.unavailable(format_args!("{url} returned {status}"))),
         }
     }
 
     fn url(&self, text: &str) -> Result<Url> {
-        Url::parse(text).map_err(|error| self.unavailable(format_args!("it names {text:?}: {error}")))
+        Url::parse(text).map_err(|error| self.unavailable(format_args!("invalid URL {text:?}: {error}")))
     }
 
     /// The URL to which a browser is redirected.
@@ -202,14 +202,14 @@ impl Client {
         let response = serde_json::from_slice::<TokenResponse>(&body);
         match (status.as_u16(), response) {
             (200, Ok(TokenResponse { id_token, .. })) => {
-                id_token.ok_or_else(|| self.refused("it gave no ID token"))
+                id_token.ok_or_else(|| self.refused("it returned no ID token"))
             }
             // The response is not repeated in the message: it may contain a token.
             (200, Err(_)) => Err(self.unavailable("its response is not a token")),
             (_, Ok(TokenResponse { error, error_description, .. })) if !error.is_empty() => {
                 Err(self.refused(format!("{error} {error_description}").trim()))
             }
-            (status, _) => Err(self.unavailable(format_args!("{} answers {status}", metadata.token))),
+            (status, _) => Err(self.unavailable(format_args!("{} returned {status}", metadata.token))),
         }
     }
 

@@ -86,7 +86,7 @@ impl Fetch {
     }
 
     async fn request(&self, method: Method, url: &Url) -> Result<RequestBuilder, FetchError> {
-        let refused = |why: &str| Err(FetchError(format!("{url} is not asked: {why}")));
+        let refused = |why: &str| Err(FetchError(format!("refusing to contact {url}: {why}")));
         match (self.allows_loopback, url.scheme()) {
             (true, _) if !is_loopback(url) => refused("all endpoints of a local provider must be local"),
             (false, scheme) if scheme != "https" => refused("providers are only contacted over TLS"),
@@ -105,7 +105,7 @@ impl Fetch {
         while let Some(piece) = answer.chunk().await.map_err(failed)? {
             if response.body.len() + piece.len() > PROVIDER_RESPONSE_BYTES {
                 let most = PROVIDER_RESPONSE_BYTES;
-                return Err(FetchError(format!("{url} answers with more than {most} bytes")));
+                return Err(FetchError(format!("{url} returned more than {most} bytes")));
             }
             response.body.extend_from_slice(&piece);
         }
@@ -118,7 +118,7 @@ fn refusal(url: &Url, error: &Refused) -> FetchError {
         Refused::Inside { .. } => FetchError(format!(
             "{url} is not on the internet; to allow it, start servers with --egress-allow NETWORK"
         )),
-        other => FetchError(format!("{url} is not asked: {other}")),
+        other => FetchError(format!("refusing to contact {url}: {other}")),
     }
 }
 

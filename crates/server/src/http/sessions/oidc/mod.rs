@@ -188,14 +188,14 @@ impl ProviderLogin<'_> {
         let Some(login) = http.providers.pending.take(&callback.state, name, cookie, http.core.steady())
         else {
             let detail = format!(
-                "it took longer than {}, was finished before, or began in another browser or window",
+                "the login took longer than {}, was already completed, or began in another browser or window",
                 OIDC_LOGIN_TIMEOUT
             );
-            return Err(Problem::new(Code::LoginExpired, detail).with_hint("begin again").into());
+            return Err(Problem::new(Code::LoginExpired, detail).with_hint("start the login again").into());
         };
         // RFC 9207: the response of another provider.
         if callback.iss.as_ref().is_some_and(|iss| *iss != client.settings.issuer) {
-            return Err(client.refused("another provider answers"));
+            return Err(client.refused("the response is from another provider"));
         }
         if !callback.error.is_empty() {
             let why = format!("{} {}", callback.error, callback.error_description);
@@ -244,10 +244,10 @@ impl ProviderLogin<'_> {
 fn unlinked(client: &Client, identity: &Identity) -> ApiError {
     let Identity { issuer, subject } = identity;
     let (title, who) = (&client.settings.title, shown(subject));
-    let detail = format!("{title} identified you as {who}, and no member here is linked to that");
+    let detail = format!("{title} identified you as {who}, but no user is linked to that identity");
     let (issuer, subject) = (quoted(issuer), quoted(subject));
     let hint =
-        format!("ask an owner or admin: holdfast members link NAME --issuer {issuer} --subject {subject}");
+        format!("ask an owner or admin: holdfast users link NAME --issuer {issuer} --subject {subject}");
     Problem::new(Code::LoginUnlinked, detail).with_hint(hint).into()
 }
 
@@ -264,7 +264,7 @@ fn is_begun_here(headers: &HeaderMap) -> Result<()> {
         return Ok(());
     }
     let problem = Problem::new(Code::Forbidden, "another site's page tried to begin this login");
-    Err(problem.with_hint("begin it from the page here").into())
+    Err(problem.with_hint("start from this server's login page").into())
 }
 
 #[cfg(test)]

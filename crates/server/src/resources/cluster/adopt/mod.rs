@@ -40,7 +40,7 @@ pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: Raw
         return Ok(answer);
     }
     if body.node.is_some() {
-        return Err(refused(Code::InvalidRequest, "an adoption is of all nodes, and names none"));
+        return Err(refused(Code::InvalidRequest, "adoption applies to all nodes; do not name one"));
     }
     let (submission, before) = write::open(&http, &caller, &request)?;
     if let Some(executed) = before {
@@ -59,7 +59,7 @@ pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: Raw
             Err(refused) => return Finished::refused(refused),
         };
         let event = executed.event;
-        let done = "adopted: the nodes are sent the plans of this log as they ask for them";
+        let done = "adopted: nodes receive this log's plans on their next request";
         let epoch = Some(core.core.head().epoch);
         let done = ActDone { epoch, event: Some(event), ..ActDone::executed(done) };
         Finished::in_log(Versioned::new(event, done))
@@ -68,8 +68,8 @@ pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: Raw
 }
 
 fn nothing() -> ApiError {
-    let detail = "there is nothing to adopt: no node has said that it holds a plan which this log never made";
-    let hint = "a node says so when it connects; holdfast nodes list tells who has been heard";
+    let detail = "there is nothing to adopt: no node has reported a plan from another log";
+    let hint = "nodes report their plan when they connect; holdfast nodes list shows which have connected";
     refused(Code::Conflict, detail).with_hint(hint)
 }
 
@@ -118,15 +118,13 @@ impl Plan {
             will: self.will(state),
             touches: vec![
                 format!(
-                    "{}: each takes the plan of log {identity} in the place of the one it holds",
+                    "{}: each replaces its current plan with the plan of log {identity}",
                     named(apart.rows.iter().map(place))
                 ),
-                "connections to an instance that is stopped end with it, after the time it has to finish"
-                    .to_owned(),
+                "connections to stopped instances are closed after the grace period".to_owned(),
             ],
             irreversible: vec![
-                "what is stopped is removed from its node, and this log knows nothing to start it again from"
-                    .to_owned(),
+                "stopped instances are removed from their nodes, and this log cannot restart them".to_owned(),
                 format!(
                     "from then on these nodes refuse plans of {}",
                     named(taken.iter().map(|each| format!("log {}", each.cluster)))
@@ -136,13 +134,13 @@ impl Plan {
                 proof(
                     "generation_never_falls",
                     format!(
-                        "plans go on above {}, the highest that any of these nodes holds",
+                        "plan generations continue above {}, the highest on any of these nodes",
                         self.highest()
                     ),
                 ),
                 proof(
                     "partial_view_removes_nothing",
-                    "what is stopped is what agents say that they run; who has not been heard is named",
+                    "only instances that agents report are stopped; nodes that have not reported are listed",
                 ),
             ],
             facts: self.facts(),
@@ -181,7 +179,7 @@ impl Plan {
     fn will(&self, state: &Decided) -> Vec<String> {
         let Self { taken, apart, .. } = self;
         let mut will = vec![format!(
-            "one event takes over {}; plans are made anew, above generation {}",
+            "one event takes over {}; new plans start above generation {}",
             named(
                 taken.iter().map(|each| format!("plans up to {} of log {}", each.generation, each.cluster))
             ),
@@ -191,10 +189,20 @@ impl Plan {
         will.extend(apart.unknown_volumes.iter().cloned());
         let edges = apart.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name);
         if edges.clone().next().is_some() {
-            will.push(format!("{}: routes the {} routes of this log, and nothing else any more; agents stop nothing before edges have let go of it, for {} at most",named(edges),state.routes.len(),ADOPT_DRAIN_TIMEOUT,));
+            will.push(format!(
+                "{}: serves only the {} routes of this log; agents wait up to {} for edges to \
+                drain instances before stopping them",
+                named(edges),
+                state.routes.len(),
+                ADOPT_DRAIN_TIMEOUT,
+            ));
         }
         if !apart.unheard.is_empty() {
-            will.push(format!("not heard yet: {}; what they hold of these logs, up to the same plans, is taken over when they come",named(&apart.unheard)));
+            will.push(format!(
+                "not reported yet: {}; their plans from these logs, up to the same \
+                generations, are adopted when they connect",
+                named(&apart.unheard)
+            ));
         }
         will
     }
@@ -216,10 +224,10 @@ impl Plan {
             };
             line("stops and removes", &row.stops);
             line("starts", &row.starts);
-            line("goes on with, untouched,", &row.keeps);
+            line("keeps", &row.keeps);
             if is_silent(row) {
                 will.push(format!(
-                    "{}: stops what it runs and this log does not know; its agent has not said what that is",
+                    "{}: stops all instances unknown to this log; its agent has not reported which",
                     row.name
                 ));
             }
@@ -229,8 +237,8 @@ impl Plan {
             let (stops, starts, keeps) = totals(more());
             let silent = more().filter(|row| is_silent(row)).count();
             will.push(format!(
-                "and {} more agents: stop and remove {stops}, start {starts}, go on with {keeps}, untouched; \
-                 {silent} of them have not said what they run",
+                "and {} more agents: stop and remove {stops}, start {starts}, keep {keeps}; {silent} of them \
+                 have not reported their instances",
                 more().count(),
             ));
         }

@@ -38,7 +38,8 @@ pub(crate) enum InvalidToken {
     Says(&'static str),
     /// It has expired or is not valid yet. Tokens are created for each login, so a clock must be wrong.
     #[error(
-        "its ID token is valid {bounds}, and it is {now} here: a clock is wrong, the provider's or this server's"
+        "its ID token is valid {bounds}, but the server time is {now}: a clock is wrong, the provider's or \
+         this server's"
     )]
     Clock {
         /// Its validity.
@@ -151,9 +152,9 @@ impl Expected<'_> {
     /// Why it is invalid.
     pub(crate) fn subject(&self, token: &str, keys: &Keys) -> Result<String, InvalidToken> {
         let claims: Claims = serde_json::from_slice(&signed(token, keys)?)
-            .map_err(|_| InvalidToken::Unreadable("what it says is not what an ID token says"))?;
+            .map_err(|_| InvalidToken::Unreadable("its claims are invalid"))?;
         if claims.iss != self.issuer {
-            return Err(InvalidToken::Says("is of another provider"));
+            return Err(InvalidToken::Says("is from another provider"));
         }
         // A token for several clients could be replayed by each of them.
         let for_this_client = match &claims.aud {
